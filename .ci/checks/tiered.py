@@ -192,8 +192,7 @@ def check_refusals(args: argparse.Namespace, folder: Path, store: Seaweed) -> No
     wrong_secret = "not-the-right-secret"
     cases = {
         "credentials": ({"rsm.config.secret.access.key": wrong_secret}, "SignatureDoesNotMatch", "check the credentials"),
-        # A node begins with a write, which SeaweedFS takes for an attempt to create the bucket.
-        "bucket": ({"remote.log.storage.url": "s3://missing/prefix"}, "AccessDenied", "create the bucket"),
+        "bucket": ({"remote.log.storage.url": "s3://missing/prefix"}, "NoSuchBucket", "create the bucket"),
     }
     for name, (mistake, code, advice) in cases.items():
         with TieredCluster(args.klamm, folder / name, args.port, store.settings(PREFIX) | mistake, count=1) as cluster:

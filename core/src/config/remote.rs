@@ -1,7 +1,7 @@
 //! The settings of tiered storage (KIP-405, KIP-950), and the hidden configs in which the controller records where a topic is in the bucket.
 
 use super::broker::number;
-use super::topic::{cleanup, flag_of, number_of};
+use super::topic::{flag_of, has_policy, number_of};
 use super::{Layers, Properties};
 use crate::id::LeaderEpoch;
 use std::fmt;
@@ -182,7 +182,7 @@ pub(crate) fn validate(was_tiered: bool, own: &Properties, layers: Layers<'_>) -
         }
         return Ok(());
     }
-    if cleanup(own, layers).compact {
+    if has_policy("compact", own, layers) {
         return Err("A compacted topic cannot be tiered: cleanup.policy must be delete, or empty.".to_owned());
     }
     for (name, total_name) in [BY_SIZE, BY_TIME] {

@@ -323,10 +323,14 @@ fn throttled(name: &str, own: &Properties, layers: Layers<'_>) -> Throttled {
     Throttled::of(&items)
 }
 
-pub(super) fn cleanup(own: &Properties, layers: Layers<'_>) -> Cleanup {
-    let Value::List(policies) = value_of("cleanup.policy", own, layers) else { panic!("cleanup.policy is no list") };
-    let has = |policy: &str| policies.iter().any(|p| p == policy);
-    // The brokers' default may have changed since the topic was tiered.
+/// Whether `cleanup.policy` lists it.
+pub(crate) fn has_policy(policy: &str, own: &Properties, layers: Layers<'_>) -> bool {
+    matches!(value_of("cleanup.policy", own, layers), Value::List(policies) if policies.iter().any(|it| it == policy))
+}
+
+fn cleanup(own: &Properties, layers: Layers<'_>) -> Cleanup {
+    let has = |policy| has_policy(policy, own, layers);
+    // The default in a broker's file may have changed since the topic was tiered.
     Cleanup { delete: has("delete"), compact: has("compact") && !own.contains_key(remote::ID) }
 }
 

@@ -251,6 +251,7 @@ impl Planner<'_> {
         {
             connections::validate(layers).map_err(invalid)?;
         }
+        self.check_tiered_defaults(layers).map_err(invalid)?;
         topic::validate(&Properties::new(), layers).map_err(invalid)
     }
 

@@ -38,7 +38,7 @@ pub const PRESERVED: &[(&str, i16, i16)] = &[];
 
 /// The features that brokers and controllers announce when they register.
 pub(crate) fn announced() -> impl Iterator<Item = &'static (&'static str, i16, i16)> {
-    SUPPORTED.iter().chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS, SECURITY_CONFIGS])
+    SUPPORTED.iter().chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS, SECURITY_CONFIGS, TIERED_STORAGE])
 }
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker commits nothing while the ELR is not empty, and
@@ -54,6 +54,9 @@ pub(crate) const SECURITY_RECORDS: (&str, i16, i16) = ("klamm.security.records",
 
 /// Announced like `SECURITY_RECORDS`: the node validates and applies dynamic TLS configs.
 pub(crate) const SECURITY_CONFIGS: (&str, i16, i16) = ("klamm.security.configs", 0, 1);
+
+/// Announced like `SECURITY_RECORDS`: as the active controller, the node keeps the hidden configs of tiered topics.
+pub(crate) const TIERED_STORAGE: (&str, i16, i16) = ("klamm.tiered.storage", 0, 1);
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker answers FetchSnapshot with a partition's producer state.
 pub(crate) const PRODUCER_SNAPSHOTS: (&str, i16, i16) = ("klamm.producer.snapshots", 0, 1);

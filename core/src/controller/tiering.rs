@@ -1,11 +1,12 @@
 //! Decides whether a topic may be tiered, issues its folder in the bucket, and keeps brokers that could not serve it out of the cluster (docs/adr/0024).
 
+use super::features::TIERED_STORAGE;
 use super::image::{Image, Resource, ResourceKind};
 use super::name;
 use super::plan::{Planner, Refusal};
 use super::record::Record;
-use crate::config::Properties;
 use crate::config::remote::{self, ID, ORIGIN, Origin, Owner, RemoteTopicId};
+use crate::config::{Layers, Properties, topic};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::wire::records::metadata::ConfigRecord;
@@ -54,6 +55,10 @@ impl Image {
         if self.has_kafka_node() {
             return Err("A topic cannot be tiered while a node runs Apache Kafka.".to_owned());
         }
+        // It would drop a topic's folder with `AlterConfigs`, and the brokers would then delete the objects.
+        if let Some((id, _)) = self.controllers().iter().find(|(_, controller)| !controller.features.contains_key(TIERED_STORAGE.0)) {
+            return Err(format!("A topic cannot be tiered: controller {id} runs a version of klamm without tiered storage."));
+        }
         match buckets().find(|(_, other)| *other != bucket) {
             Some((id, _)) => {
                 Err(format!("A topic cannot be tiered: broker {id} does not have the same {} as broker {first}.", remote::URL))
@@ -73,6 +78,16 @@ impl Planner<'_> {
             false => Ok(()),
         };
         enabling.and_then(|()| remote::validate(was_tiered, after, layers)).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
+    }
+
+    /// Checks that no tiered topic would inherit compaction from these defaults.
+    pub(super) fn check_tiered_defaults(&self, after: Layers<'_>) -> Result<(), String> {
+        let is_compacted = |name: &str, layers| topic::has_policy("compact", self.image.properties(&Resource::topic(name)), layers);
+        let before = self.image.layers(self.config);
+        match self.image.tiered_topics().find(|(name, _)| is_compacted(name, after) && !is_compacted(name, before)) {
+            Some((name, _)) => Err(format!("The tiered topic {name} cannot be compacted. Set its own cleanup.policy first.")),
+            None => Ok(()),
+        }
     }
 
     /// The records that give a topic its folder, or take it away. `earlier` are the request's records so far.

@@ -86,6 +86,8 @@ impl Client {
     /// A store that ignores the condition would let a deposed leader overwrite a manifest.
     async fn verify(&self) -> Result<(), RemoteFault> {
         let probe = || async {
+            // Some stores answer a write to a missing bucket as if access were denied.
+            self.store.perform(RemoteOp::List { dir: String::new() }).await?;
             // The first write succeeds in a new bucket.
             for _ in 0..2 {
                 let content = vec![Bytes::from_static(b"This bucket holds the tiered storage of klamm.\n")];

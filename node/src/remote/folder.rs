@@ -64,7 +64,7 @@ impl Folder {
         for entry in entries {
             let name = entry.file_name().to_string_lossy().into_owned();
             // The library writes an object to NAME#NUMBER first.
-            if !name.split_once('#').is_some_and(|(_, number)| number.parse::<u32>().is_ok()) {
+            if name.split_once('#').is_none_or(|(_, number)| number.parse::<u32>().is_err()) {
                 names.push(name);
             } else if !dir.as_ref().is_empty() && age(&entry).is_some_and(|age| age > ABANDONED_AFTER) {
                 drop(std::fs::remove_file(entry.path()));

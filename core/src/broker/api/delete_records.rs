@@ -108,7 +108,10 @@ impl DeleteRecordsHandler {
 
     pub(super) fn on_timer(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager) {
         while let Some((token, mut pending)) = self.delayed.pop_expired(cx) {
-            let is_local = |wait: &Wait| replicas.leader(wait.id).is_some_and(|leader| lowest_start(image, leader, wait.to) == wait.to);
+            let is_local = |wait: &Wait| {
+                let is_deleted = |leader: &&Leader| replicas.log_start(wait.id, &leader.log) >= Some(wait.to);
+                replicas.leader(wait.id).filter(is_deleted).is_some_and(|leader| lowest_start(image, leader, wait.to) == wait.to)
+            };
             pending.waits.retain(is_local);
             if pending.waits.is_empty() || cx.now() >= pending.local_deadline {
                 cx.reply(token, pending.response);

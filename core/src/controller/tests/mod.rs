@@ -10,6 +10,7 @@ mod log_ends;
 mod moves;
 mod properties;
 mod safety;
+mod tiering;
 mod topics;
 
 use super::plan::{Plan, Planner};

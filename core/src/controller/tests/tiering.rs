@@ -1,0 +1,98 @@
+use super::cluster::Cluster;
+use crate::config::remote::{ENABLE, ID};
+use crate::controller::bucket_feature;
+use crate::controller::features::{KRAFT_FEATURE, SECURITY_RECORDS, TIERED_STORAGE};
+use crate::error::ErrorCode as E;
+use crate::id::BrokerId;
+use crate::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use crate::wire::api::{alter_configs as whole, broker_registration, controller_registration};
+
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+
+fn register(cluster: &mut Cluster, id: i32, url: Option<&str>) -> E {
+    let mut request = Cluster::registration(id, 1, -1);
+    let names = url.map(bucket_feature).into_iter().chain([SECURITY_RECORDS.0.to_owned()]);
+    request.features.extend(names.map(|name| broker_registration::Feature { name, ..Default::default() }));
+    let code = cluster.register(&request).error_code;
+    if code.is_none() {
+        cluster.beat(id);
+    }
+    code
+}
+
+fn with_bucket() -> Cluster {
+    let mut cluster = Cluster::empty();
+    assert_eq!(register(&mut cluster, 1, Some("s3://a")), E::NONE);
+    cluster
+}
+
+fn create(cluster: &mut Cluster) -> String {
+    let configs = vec![CreatableTopicConfig { name: ENABLE.to_owned(), value: Some("true".to_owned()) }];
+    let topics = vec![CreatableTopic { name: "t".to_owned(), num_partitions: 1, replication_factor: 1, configs, ..Default::default() }];
+    let response = cluster.bench.run(|it| it.create_topics(&CreateTopicsRequest { topics, ..Default::default() }));
+    response.topics[0].error_message.clone().unwrap_or_default()
+}
+
+/// `AlterConfigs`, which replaces all configs of the resource.
+fn replace(cluster: &mut Cluster, resource_type: i8, configs: &[(&str, &str)]) -> String {
+    let config = |(name, value): &(&str, &str)| whole::AlterableConfig { name: (*name).to_owned(), value: Some((*value).to_owned()) };
+    let resource_name = if resource_type == TOPIC { "t" } else { "" }.to_owned();
+    let resources = vec![whole::AlterConfigsResource { resource_type, resource_name, configs: configs.iter().map(config).collect() }];
+    let response = cluster.bench.run(|it| it.alter_configs(&whole::AlterConfigsRequest { resources, validate_only: false }));
+    response.responses[0].error_message.clone().unwrap_or_default()
+}
+
+#[test]
+fn all_brokers_must_have_the_same_bucket() {
+    let mut cluster = with_bucket();
+    register(&mut cluster, 2, Some("s3://b"));
+    assert!(create(&mut cluster).contains("broker 2 does not have the same remote.log.storage.url"));
+
+    let mut cluster = with_bucket();
+    assert_eq!(create(&mut cluster), "");
+    let codes = [None, Some("s3://b"), Some("s3://a/")].map(|url| register(&mut cluster, 2, url));
+    assert_eq!(codes, [E::INVALID_CONFIG, E::INVALID_CONFIG, E::NONE]);
+}
+
+#[test]
+fn all_controllers_must_support_tiering() {
+    let features = [KRAFT_FEATURE, SECURITY_RECORDS.0, TIERED_STORAGE.0];
+    let mut cluster = with_bucket();
+    let errors = [1, 2, 3].map(|count| {
+        let feature = |name: &&str| controller_registration::Feature { name: (*name).to_owned(), ..Default::default() };
+        let (controller_id, features) = (BrokerId(9), features[..count].iter().map(feature).collect());
+        let request = controller_registration::ControllerRegistrationRequest { controller_id, features, ..Default::default() };
+        cluster.bench.run(|it| it.register_controller(&request));
+        create(&mut cluster)
+    });
+    assert!(errors[0].contains("Apache Kafka") && errors[1].contains("controller 9") && errors[2].is_empty(), "{errors:?}");
+}
+
+#[test]
+fn a_topic_keeps_its_folder_until_tiering_is_disabled_and_never_gets_it_again() {
+    let mut cluster = with_bucket();
+    create(&mut cluster);
+    let folder = |cluster: &Cluster| cluster.bench.controller.image().remote_id("t");
+    let first = folder(&cluster).unwrap();
+    assert!(replace(&mut cluster, TOPIC, &[]).contains("remote.log.delete.on.disable"));
+    assert!(replace(&mut cluster, TOPIC, &[(ENABLE, "true"), (ID, "x")]).contains("Only the controller sets"));
+    assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "true"), ("retention.ms", "5")]), "");
+    assert_eq!(folder(&cluster), Some(first));
+
+    assert_eq!(replace(&mut cluster, TOPIC, &[("remote.log.delete.on.disable", "true")]), "");
+    assert_eq!(folder(&cluster), None);
+    assert_eq!(replace(&mut cluster, BROKER, &[("min.insync.replicas", "1")]), "");
+    assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "true")]), "");
+    assert_eq!(folder(&cluster).map(|second| (second.owner, second.number)), Some((first.owner, first.number + 1)));
+}
+
+#[test]
+fn a_tiered_topic_cannot_inherit_compaction() {
+    let mut cluster = with_bucket();
+    create(&mut cluster);
+    let defaults = [("min.insync.replicas", "1"), ("log.cleanup.policy", "compact")];
+    assert!(replace(&mut cluster, BROKER, &defaults).contains("The tiered topic t cannot be compacted"));
+    assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "true"), ("cleanup.policy", "delete")]), "");
+    assert_eq!(replace(&mut cluster, BROKER, &defaults), "");
+}
