@@ -44,11 +44,12 @@ class Transaction:
     records: list[Record] = field(default_factory=list)
     errors: list[KafkaError] = field(default_factory=list)
 
-    def on_delivery(self, checksum: int, error: KafkaError | None, message: Message) -> None:
+    def on_delivery(self, timestamp: int, checksum: int, error: KafkaError | None, message: Message) -> None:
         if error:
             self.errors.append(error)
         else:
-            self.records.append(Record.of(message)._replace(checksum=checksum))
+            # The report of a retried batch has the batch's largest timestamp, as with Kafka.
+            self.records.append(Record.of(message)._replace(timestamp=timestamp, checksum=checksum))
 
 
 class Writer:
@@ -75,9 +76,9 @@ class Writer:
         transaction.producer.begin_transaction()
         for index in range(self.records_each):
             start = random.randrange(len(self.noise) - RECORD_BYTES)
-            value = self.noise[start : start + RECORD_BYTES]
-            on_delivery = partial(transaction.on_delivery, crc32c.crc32c(value))
-            transaction.producer.produce(TOPIC, value, partition=index % len(PARTITIONS), on_delivery=on_delivery)
+            value, timestamp = self.noise[start : start + RECORD_BYTES], int(time.time() * 1000)
+            on_delivery = partial(transaction.on_delivery, timestamp, crc32c.crc32c(value))
+            transaction.producer.produce(TOPIC, value, partition=index % len(PARTITIONS), timestamp=timestamp, on_delivery=on_delivery)
         self.open.append(transaction)
         self.bytes += self.records_each * RECORD_BYTES
 

@@ -26,6 +26,11 @@ pub fn is_hidden(name: &str) -> bool {
     name == ID || name == ORIGIN
 }
 
+/// Identifies a bucket without revealing its URL.
+pub(crate) fn checksum(url: &str) -> u32 {
+    crc32c::crc32c(url.trim().trim_end_matches('/').as_bytes())
+}
+
 /// The top folder of one cluster in a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner(pub(crate) u64);
@@ -89,8 +94,11 @@ impl fmt::Display for RemoteTopicId {
 pub enum Origin {
     /// It was created so.
     Created,
-    /// It existed before.
-    Altered,
+    /// It existed before, so its log may start above 0 without a manifest.
+    Altered {
+        /// The checksum of the bucket's URL at that time. In any other bucket, a missing manifest means that the URL is wrong.
+        bucket: u32,
+    },
     /// Its first `partitions` have no leader until their manifests are copied from `source`.
     Restored {
         /// The topic of the lost cluster.
@@ -108,7 +116,7 @@ impl Origin {
     pub fn parse(text: &str) -> Option<Self> {
         match text.split(',').collect::<Vec<_>>()[..] {
             ["created"] => Some(Self::Created),
-            ["altered"] => Some(Self::Altered),
+            ["altered", bucket] => Some(Self::Altered { bucket: u32::from_str_radix(bucket, 16).ok()? }),
             ["restored", source, partitions, epoch] => Some(Self::Restored {
                 source: RemoteTopicId::parse(source)?,
                 partitions: partitions.parse().ok()?,
@@ -124,7 +132,7 @@ impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Created => f.write_str("created"),
-            Self::Altered => f.write_str("altered"),
+            Self::Altered { bucket } => write!(f, "altered,{bucket:08x}"),
             Self::Restored { source, partitions, leader_epoch } => write!(f, "restored,{source},{partitions},{leader_epoch}"),
         }
     }
@@ -136,6 +144,8 @@ pub(crate) struct TieredTopic {
     pub(crate) id: RemoteTopicId,
     pub(crate) origin: Origin,
     pub(crate) is_copy_disabled: bool,
+    /// Its local limits are the total ones, so each replica should have all records.
+    pub(crate) keeps_all_locally: bool,
     /// `None` is without limit.
     pub(crate) local_retention_ms: Option<i64>,
     pub(crate) local_retention_bytes: Option<u64>,
@@ -147,8 +157,11 @@ impl TieredTopic {
         let local = |(local, total)| Some(local_limit(local, total, own, layers)).filter(|limit| *limit >= 0);
         Some(Self {
             id: RemoteTopicId::of(own)?,
-            origin: own.get(ORIGIN).and_then(|text| Origin::parse(text)).unwrap_or(Origin::Altered),
+            origin: own.get(ORIGIN).and_then(|text| Origin::parse(text)).unwrap_or(Origin::Created),
             is_copy_disabled: flag_of(COPY_DISABLE, own, layers),
+            keeps_all_locally: [BY_SIZE, BY_TIME]
+                .iter()
+                .all(|(local, total)| local_limit(local, total, own, layers) == number_of(total, own, layers)),
             local_retention_ms: local(BY_TIME),
             local_retention_bytes: local(BY_SIZE).map(i64::unsigned_abs),
         })

@@ -136,7 +136,7 @@ impl Planner<'_> {
         let mut records = difference(resource, before, after);
         records.extend(self.void_elr(resource, after));
         if resource.kind == ResourceKind::Topic {
-            records.extend(self.tiering_records(&resource.name, after, remote::Origin::Altered, earlier));
+            records.extend(self.tiering_records(&resource.name, after, self.image.altered_origin(), earlier));
         }
         Ok(records)
     }

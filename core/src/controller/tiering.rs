@@ -17,7 +17,7 @@ const BUCKET_FEATURE: &str = "klamm.bucket.";
 
 /// The feature that a broker with this bucket announces.
 pub(crate) fn bucket_feature(url: &str) -> String {
-    format!("{BUCKET_FEATURE}{:08x}", crc32c::crc32c(url.trim().trim_end_matches('/').as_bytes()))
+    format!("{BUCKET_FEATURE}{:08x}", remote::checksum(url))
 }
 
 fn bucket_of<'a>(mut features: impl Iterator<Item = &'a String>) -> Option<&'a String> {
@@ -47,6 +47,12 @@ impl Image {
         let bucket = bucket_of(features);
         let mut others = self.brokers().iter().filter(|(other, broker)| **other != id && !broker.is_fenced);
         self.tiered_topics().next().is_none() || (bucket.is_some() && others.all(|(_, broker)| bucket_of(broker.features.keys()) == bucket))
+    }
+
+    /// The origin of an existing topic that is tiered now.
+    pub(super) fn altered_origin(&self) -> Origin {
+        let feature = self.brokers().values().find_map(|broker| bucket_of(broker.features.keys()));
+        Origin::Altered { bucket: feature.and_then(|name| u32::from_str_radix(&name[BUCKET_FEATURE.len()..], 16).ok()).unwrap_or_default() }
     }
 
     fn check_buckets(&self) -> Result<(), String> {

@@ -189,15 +189,18 @@ impl Manifest {
         self.header = Header { start: self.header.start.min(end), end, base: None, ..self.header };
     }
 
-    /// The update that fences all earlier writers.
-    pub(crate) fn claim(&self, leader_epoch: LeaderEpoch) -> Update {
-        let sequence = self.header.sequence + 1;
-        self.encode(Header { sequence, term: sequence, leader_epoch, ..self.header }, Vec::new())
+    /// The update that fences all earlier writers, and raises the log start offset.
+    pub(crate) fn claim(&self, leader_epoch: LeaderEpoch, start: Offset) -> Update {
+        self.extend(Header { term: self.header.sequence + 1, leader_epoch, ..self.header }, start, Vec::new())
     }
 
     /// The update that adds segments and raises the log start offset.
     pub(crate) fn update(&self, start: Offset, added: Vec<RemoteSegment>) -> Update {
-        let (before, start) = (self.header, start.max(self.header.start));
+        self.extend(self.header, start, added)
+    }
+
+    fn extend(&self, before: Header, start: Offset, added: Vec<RemoteSegment>) -> Update {
+        let start = start.max(before.start);
         let end = added.last().map_or(start, |last| last.end).max(start).max(before.end);
         let data_epoch = if end > before.end { before.leader_epoch } else { before.data_epoch };
         self.encode(Header { sequence: before.sequence + 1, data_epoch, start, end, ..before }, added)

@@ -134,7 +134,7 @@ fn a_manifest_loads_as_it_was_committed() {
                     model.truncate(end);
                 }
                 next_number = 0;
-                (manifest.claim(LeaderEpoch(step)), model.update(Offset::ZERO, &[]))
+                (manifest.claim(LeaderEpoch(step), Offset::ZERO), model.update(Offset::ZERO, &[]))
             } else {
                 let mut added: Vec<RemoteSegment> = Vec::new();
                 for _ in 0..rng.random_range(0..4) {
@@ -172,16 +172,16 @@ fn a_copy_needs_no_base_and_its_next_term_is_higher() {
     other.put(manifest.copy_to(dir()));
     let mut copy = other.load().unwrap().unwrap();
     assert_eq!(Model::of(&copy), Model::of(&manifest));
-    copy.apply(copy.claim(LeaderEpoch(1000)));
+    copy.apply(copy.claim(LeaderEpoch(1000), Offset::ZERO));
     assert_eq!((copy.term(), copy.leader_epoch()), (14, LeaderEpoch(1000)));
 }
 
 #[test]
 fn the_data_epoch_rises_only_with_the_end() {
     let mut manifest = Manifest::empty(Offset(5));
-    manifest.apply(manifest.claim(LeaderEpoch(3)));
+    manifest.apply(manifest.claim(LeaderEpoch(3), Offset::ZERO));
     manifest.apply(manifest.update(Offset::ZERO, vec![segment(Offset(5), 4, NAME)]));
-    manifest.apply(manifest.claim(LeaderEpoch(8)));
+    manifest.apply(manifest.claim(LeaderEpoch(8), Offset::ZERO));
     manifest.apply(manifest.update(Offset(7), Vec::new()));
     assert_eq!((manifest.start(), manifest.data_epoch()), (Offset(7), LeaderEpoch(3)));
     manifest.apply(manifest.update(Offset(10), Vec::new()));
@@ -331,7 +331,7 @@ fn a_name_has_one_spelling() {
     assert_eq!(RemoteTopicId::parse(&TOPIC.to_string()), Some(TOPIC));
     assert_eq!(["00000000000000ab/topics/07-0000000c", "00000000000000ab/topics/7-0000000c/.."].map(RemoteTopicId::parse), [None; 2]);
     let restored = |epoch| Origin::Restored { source: TOPIC, partitions: 3, leader_epoch: LeaderEpoch(epoch) };
-    for origin in [Origin::Created, Origin::Altered, restored(1000)] {
+    for origin in [Origin::Created, Origin::Altered { bucket: 0xab }, restored(1000)] {
         assert_eq!(Origin::parse(&origin.to_string()), Some(origin));
     }
     assert_eq!([-1, i32::MAX].map(|epoch| Origin::parse(&restored(epoch).to_string())), [None; 2]);

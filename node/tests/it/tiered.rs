@@ -1,5 +1,6 @@
 //! Tiered storage in a real process, with a folder as its bucket. `.ci/checks/tiered.py` has a real S3 server.
 
+mod mishaps;
 mod settings;
 
 use crate::lag::http_ask;
@@ -34,6 +35,8 @@ const FAST: &str = "\
     remote.log.manager.task.retry.backoff.ms=10\n\
     remote.log.manager.task.retry.backoff.max.ms=50\n\
     log.retention.ms=-1\n\
+    log.cleaner.backoff.ms=20\n\
+    share.coordinator.state.topic.num.partitions=1\n\
     offsets.topic.num.partitions=1\n\
     transaction.state.log.num.partitions=1\n\
     group.initial.rebalance.delay.ms=0\n";

@@ -57,7 +57,9 @@ impl Oracle {
         let (seen, id) = (&self.nodes[&node], partition.id);
         let Some(replica) = seen.replicas.get(&id).filter(|it| it.start < start && id != View::METADATA) else { return Ok(()) };
         let requested = seen.deletions.get(&(partition.topic.to_string(), id.index)).copied().unwrap_or_default();
-        if start <= requested || start <= self.uploaded(id) {
+        // The leader may not know yet that its topic was deleted, or is no longer tiered.
+        let is_outdated = view.image().remote_id(&partition.topic).is_some_and(|it| Some(it) != self.newest.1.remote_id(&partition.topic));
+        if start <= requested || start <= self.uploaded(id) || is_outdated {
             return Ok(());
         }
         if &*partition.topic == SHARE_STATE {

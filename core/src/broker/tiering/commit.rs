@@ -8,7 +8,7 @@ use super::writer::State;
 use super::{Attempt, REQUESTS_MAX, Tiering, retention};
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use crate::config::remote::Origin;
+use crate::config::remote::{self, Origin};
 use crate::controller::Image;
 use crate::id::Offset;
 use crate::log::Log;
@@ -126,13 +126,14 @@ impl Tiering {
             self.restart(cx, id);
             return Ok(None);
         };
+        let altered_here = cx.bucket_url().map(|url| Origin::Altered { bucket: remote::checksum(url) });
         let mut manifest = match found {
             Some(manifest) if manifest.leader_epoch() > epoch => {
                 probe!("a deposed leader finds the manifest of its successor");
                 return Err(format!("the bucket has leader epoch {}, and this broker leads in epoch {epoch}", manifest.leader_epoch()));
             }
             Some(manifest) => manifest,
-            None if origin == Origin::Altered || log.start() == Offset::ZERO => Manifest::empty(log.start()),
+            None if log.start() == Offset::ZERO || Some(origin) == altered_here => Manifest::empty(log.start()),
             None => {
                 return Err(format!(
                     "{} is empty, but should list the offsets below {}: check that remote.log.storage.url names the right bucket",
@@ -148,9 +149,9 @@ impl Tiering {
         if manifest.end() < log.start() {
             cx.error(format!("{}: offsets {} to {} are neither local nor in the bucket", log.name(), manifest.end(), log.start()));
         }
-        let claim = manifest.claim(epoch);
         replicas.set_manifest(cx, id, dir, manifest);
-        Ok(Some(claim))
+        // Retention must free space in a bucket that takes no more segments.
+        Ok(replicas.manifest(id).map(|manifest| manifest.claim(epoch, replicas.wanted_start(id).unwrap_or_default())))
     }
 
     /// Completes a commit. Returns the request that follows it, if any.
@@ -211,7 +212,7 @@ impl Tiering {
             }
         }
         let writer = self.writers.get_mut(&id).expect("the attempt is current");
-        writer.next_number = 0;
+        (writer.next_number, writer.has_claimed) = (0, true);
         replicas.on_manifest_verified(cx, image, id, writer.epoch);
         if mutant!(RemoteStartReset) {
             replicas.delete_records(cx, id, local_start);

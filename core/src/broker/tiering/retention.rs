@@ -22,7 +22,7 @@ pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager, id: Parti
         }
     });
     delete_local(cx, replicas, id, writer);
-    let (partition, Some(manifest)) = (&replicas.table()[&id], replicas.manifest(id).filter(|_| writer.is_claimed())) else { return };
+    let (partition, Some(manifest)) = (&replicas.table()[&id], replicas.manifest(id).filter(|_| writer.has_claimed)) else { return };
     let Some(leader) = partition.leader().filter(|_| partition.config.cleanup.delete) else { return };
     let failed = if mutant!(FailedUploadsCount) { writer.failed_bytes } else { 0 };
     let start = retained_from(leader, manifest, &partition.config, wall, failed);

@@ -32,6 +32,8 @@ pub(super) struct Writer {
     pub(super) epoch: LeaderEpoch,
     pub(super) attempt: u64,
     pub(super) state: State,
+    /// Some attempt has found that the log continues the manifest.
+    pub(super) has_claimed: bool,
     /// The segments that are not committed, in order, each with whether its upload is complete.
     pub(super) uploads: VecDeque<(RemoteSegment, bool)>,
     /// The next segment is being read from the local log.
@@ -56,6 +58,7 @@ impl Writer {
             epoch,
             attempt,
             state: State::Unclaimed,
+            has_claimed: false,
             uploads: VecDeque::new(),
             is_loading: false,
             next_number: 0,

@@ -118,7 +118,9 @@ impl Tail {
     fn read(&mut self, data: &PartitionData, batch: Option<Batch>, had_room: bool) -> bool {
         let offset = self.skipped.start.plus(-1);
         let Some(header) = batch.as_ref().map(Batch::header).filter(|_| data.error_code.is_none()) else {
-            let is_open_or_no_marker = data.last_stable_offset <= offset || (self.skipped.is_empty() && had_room);
+            // There is no list of aborted transactions while the broker downloads the batch from tiered storage.
+            let is_too_large = self.skipped.is_empty() && had_room && data.aborted_transactions.is_some();
+            let is_open_or_no_marker = data.last_stable_offset <= offset || is_too_large;
             self.is_complete = data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE || (data.error_code.is_none() && is_open_or_no_marker);
             return self.is_complete;
         };
@@ -133,5 +135,20 @@ impl Tail {
             self.is_complete = true;
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pending_download_is_not_taken_for_a_large_batch() {
+        for (aborted_transactions, is_complete) in [(None, false), (Some(Vec::new()), true)] {
+            let data = PartitionData { last_stable_offset: Offset(5), aborted_transactions, ..PartitionData::default() };
+            let mut tail = Tail::new(Offset(5), Offset(5)..Offset(5));
+            tail.read(&data, None, true);
+            assert_eq!(tail.is_complete, is_complete);
+        }
     }
 }

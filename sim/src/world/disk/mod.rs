@@ -235,6 +235,9 @@ impl State {
     fn change(&mut self, change: NameChange) {
         let folder = match &change {
             NameChange::Add { path, ino } => {
+                if ino.is_none() {
+                    self.forget_removed_folder(path);
+                }
                 self.names.insert(path.clone(), *ino);
                 self.record_path(path);
                 folder_of(path)
@@ -257,6 +260,15 @@ impl State {
             }
         };
         self.changes.entry(folder.to_owned()).or_default().push(change);
+    }
+
+    /// A new folder does not inherit the unsynced entries of a removed one with its name.
+    fn forget_removed_folder(&mut self, path: &str) {
+        let is_renamed = |change: &NameChange| matches!(change, NameChange::Rename { from, .. } if from == path);
+        if !self.changes.get(folder_of(path)).is_some_and(|changes| changes.iter().any(is_renamed)) {
+            self.changes.remove(path);
+            from_path(&self.durable, path).iter().filter(|it| *it != path).for_each(|entry| _ = self.durable.remove(entry));
+        }
     }
 
     /// A folder's changes so far become durable.

@@ -362,7 +362,9 @@ impl Logs<'_> {
                 probe!("a replica is told to fetch a snapshot");
                 (data.snapshot_id.end_offset, data.snapshot_id.epoch) = (snapshot.end, snapshot.epoch);
             }
-            Lookup::Empty | Lookup::Remote { is_cached: false } => {}
+            Lookup::Empty => {}
+            // As in Kafka, the list is absent if nothing was read.
+            Lookup::Remote { is_cached: false } => data.aborted_transactions = None,
             Lookup::Records { .. } | Lookup::Remote { is_cached: true } => {
                 return (data, id.zip(source).map(|(id, source)| (id, source.log, source.readable_end(&fetch.sender))));
             }

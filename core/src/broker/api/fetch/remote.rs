@@ -2,25 +2,33 @@
 
 use super::Fetch;
 use super::lookup::{Logs, Lookup};
+use super::session::PartitionRequest;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{CachedBlock, ReplicaManager};
 use crate::collections::SharedSort as _;
 use crate::id::Offset;
+use crate::partition::PartitionId;
 use crate::wire::api::fetch::{AbortedTransaction, PartitionData};
 use crate::{mutant, probe};
 use std::ops::Range;
 
 impl Fetch {
-    /// Starts the downloads that it needs.
+    /// Starts the downloads for its next response. A partition that has returned records takes its turn after the others.
     pub(super) fn request_remote(&self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
-        for request in self.partitions.iter().filter(|_| self.sender.replica.is_none()) {
+        let logs = Logs { cx, metadata, replicas };
+        let is_remote = |(id, request): &(PartitionId, &PartitionRequest)| {
             let is_below_log =
-                |id: &_| replicas.tiered_topic(*id).is_some() && replicas.log(*id).is_some_and(|log| request.offset < log.start());
-            if let Some(id) = request.id.filter(is_below_log)
-                && let (Lookup::Remote { .. }, _) = (Logs { cx, metadata, replicas }).look_up(&self.sender, Some(id), request)
-            {
-                replicas.request_remote(cx, id, request.offset);
+                logs.replicas.tiered_topic(*id).is_some() && logs.replicas.log(*id).is_some_and(|log| request.offset < log.start());
+            is_below_log && matches!(logs.look_up(&self.sender, Some(*id), request).0, Lookup::Remote { .. })
+        };
+        let requests = self.partitions.iter().take_while(|_| self.sender.replica.is_none());
+        let mut remote: Vec<_> = requests.filter_map(|request| Some((request.id?, request))).filter(is_remote).collect();
+        remote.shared_sort_by_key(|(_, request)| request.turn());
+        let ((block_bytes, mut blocks), mut room) = (replicas.remote_share(), self.max_bytes.max(1));
+        for (id, request) in remote {
+            if blocks > 0 && room > 0 && replicas.request_remote(cx, id, request.offset) {
+                (blocks, room) = (blocks - 1, room.saturating_sub(block_bytes.min(request.max_bytes.into())));
             }
         }
     }

@@ -16,8 +16,8 @@ use crate::collections::{SortedMap, SortedSet};
 use crate::config::share::{OffsetReset, ShareSettings};
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, Ticket};
-use crate::partition::PartitionId;
 use crate::partition::leader::Leader;
+use crate::partition::{PartitionId, Role};
 use crate::request::Token;
 use crate::share::{Demand, Holder, ShareKey, State, StateOp, StateResult, Window};
 use crate::store::StoreFault;
@@ -309,7 +309,10 @@ impl SharePartitions {
         if self.entries.is_empty() {
             return;
         }
-        let epoch = with.replicas.leader(id).map(|leader| leader.epoch);
+        // A leader's log is briefly closed when it moves to another directory.
+        let is_reopening = with.replicas.get(id).is_some_and(|partition| matches!(partition.role, Role::Opening));
+        let resumed = with.image().partition(id).filter(|state| is_reopening && state.leader == Some(with.cx.me()));
+        let epoch = with.replicas.leader(id).map(|leader| leader.epoch).or(resumed.map(|state| state.leader_epoch));
         let entries = self.entries.range(ShareKey { id, group: Arc::default() }..).take_while(|(key, _)| key.id == id);
         for key in entries.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             if let Some(Entry { phase, .. }) = self.entries.get_mut(&key)

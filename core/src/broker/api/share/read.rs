@@ -78,8 +78,9 @@ impl Read {
 
     /// Acquires from a block of the bucket, which has its own list of aborted transactions.
     pub(super) fn acquire_remote(self, block: CachedBlock<'_>, it: Acquirer<'_>) -> (Records, Vec<AcquiredRecords>) {
-        let batches: Vec<Batch> =
-            block.batches(self.from, self.until).take_while(|batch| batch.header().base_offset < self.wanted_until).collect();
+        let mut all = block.batches(self.from, self.until);
+        // The first one may follow a gap that is wider than the demand.
+        let batches: Vec<Batch> = all.next().into_iter().chain(all.take_while(|it| it.header().base_offset < self.wanted_until)).collect();
         let aborted = if it.settings.is_read_committed { block.aborted.to_vec() } else { Vec::new() };
         Self { aborted, ..self }.acquire_batches(batches.iter(), it)
     }

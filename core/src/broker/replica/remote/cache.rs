@@ -182,6 +182,14 @@ impl BlockCache {
         !self.queue.is_empty() || !self.paused.is_empty()
     }
 
+    pub(super) fn is_paused(&self, id: PartitionId) -> bool {
+        self.paused.contains_key(&id)
+    }
+
+    pub(super) fn share(&self) -> (u64, usize) {
+        (self.block_bytes, (self.capacity / 4 / self.block_bytes).clamp(1, ENTRIES_MAX / 4) as usize)
+    }
+
     fn find(&self, id: PartitionId, is_block: bool, offset: Offset) -> Option<(Key, &Entry)> {
         let (key, entry) = self.entries.range(Key { id, is_block, base: Offset::ZERO }..=Key { id, is_block, base: offset }).next_back()?;
         (offset < entry.end).then_some((*key, entry))
@@ -199,7 +207,8 @@ impl BlockCache {
     /// Queues the next thing that a read at `offset` lacks: the segment's index, or the block.
     pub(super) fn request(&mut self, cx: &mut Context, (id, dir): (PartitionId, PartitionDir), segment: &RemoteSegment, offset: Offset) {
         if let Some((key, _)) = self.find(id, true, offset) {
-            return self.entries.get_mut(&key).expect("found above").keep(cx.now());
+            // A slow client must not keep others waiting.
+            return self.entries.get_mut(&key).filter(|_| self.queue.is_empty()).into_iter().for_each(|entry| entry.keep(cx.now()));
         }
         let (key, entry) = match self.index(id, segment).and_then(|index| Some((index, index.blocks_from(offset).first()?))) {
             Some((index, block)) => (Key { id, is_block: true, base: block.offsets.start }, Entry::block(dir, segment, index, block)),
@@ -208,9 +217,13 @@ impl BlockCache {
         self.enqueue(cx, key, entry);
     }
 
-    /// Queues only the index.
-    pub(super) fn request_index(&mut self, cx: &mut Context, (id, dir): (PartitionId, PartitionDir), segment: &RemoteSegment) {
-        self.enqueue(cx, Key { id, is_block: false, base: segment.base }, Entry::index(dir, segment));
+    /// A search no longer needs the block or the index at `offset`.
+    pub(super) fn release(&mut self, cx: &mut Context, id: PartitionId, is_block: bool, offset: Offset) {
+        let entry = self.find(id, is_block, offset).map(|(key, _)| key).and_then(|key| self.entries.get_mut(&key));
+        if let Some(entry) = entry.filter(|entry| matches!(entry.state, State::Unread(_)) && !entry.is_read_ahead) {
+            entry.state = State::Read(cx.now());
+            self.start_queued(cx);
+        }
     }
 
     fn enqueue(&mut self, cx: &mut Context, key: Key, entry: Entry) {

@@ -159,9 +159,10 @@ impl ReplicaManager {
         self.manifest(id).map(|manifest| manifest.start().min(log.start()))
     }
 
-    /// Where an empty follower starts: it skips what is uploaded (KIP-1023).
+    /// Where an empty follower starts: it skips what is uploaded (KIP-1023), unless the topic keeps all records locally.
     pub(crate) fn replication_start(&self, id: PartitionId, log: &Log, high: Offset) -> Offset {
-        self.manifest(id).map_or(log.start(), |manifest| manifest.end().min(high).max(log.start()))
+        let manifest = self.manifest(id).filter(|_| self.tiered_topic(id).is_some_and(|topic| !topic.keeps_all_locally));
+        manifest.map_or(log.start(), |manifest| manifest.end().min(high).max(log.start()))
     }
 
     /// Raises a leader's log start offset. That of a tiered partition moves when its manifest is committed.
@@ -228,11 +229,18 @@ impl ReplicaManager {
     }
 
     /// Downloads the records at `offset`, unless they are local or cached. The partition then counts as changed, and its fetches are woken.
-    pub(crate) fn request_remote(&mut self, cx: &mut Context, id: PartitionId, offset: Offset) {
+    /// Returns whether they are cached or on their way.
+    pub(crate) fn request_remote(&mut self, cx: &mut Context, id: PartitionId, offset: Offset) -> bool {
         let log = self.log(id).filter(|log| self.log_start(id, log).is_some_and(|start| (start..log.start()).contains(&offset)));
-        let Some(segment) = log.and_then(|log| self.remote_segment(id, log, offset)).copied() else { return };
+        let Some(segment) = log.and_then(|log| self.remote_segment(id, log, offset)).copied() else { return false };
         self.remote.cache.request(cx, (id, self.remote.logs[&id].dir), &segment, offset.max(segment.base));
         self.remote.schedule_recheck(cx);
+        !self.remote.cache.is_paused(id)
+    }
+
+    /// The size of a block, and how many of them one fetch may keep in the cache.
+    pub(crate) fn remote_share(&self) -> (u64, usize) {
+        self.remote.cache.share()
     }
 
     /// A client has read remote records up to `next`.

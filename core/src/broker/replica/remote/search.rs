@@ -111,20 +111,23 @@ impl ReplicaManager {
         let Some(&segment) = found else { return Next::Skip(log.start()) };
         let (from, dir) = (from.max(segment.base), remote.dir);
         if let Some(block) = self.remote.cache.block(id, from) {
-            let found = block.batches(from, Offset(i64::MAX)).find(|batch| batch.header().max_timestamp >= time);
-            let Some(batch) = found else { return Next::Skip(block.end) };
+            let (found, end) = (block.batches(from, Offset(i64::MAX)).find(|batch| batch.header().max_timestamp >= time), block.end);
+            self.remote.cache.release(cx, id, true, from);
+            let Some(batch) = found else { return Next::Skip(end) };
             probe!("a search by timestamp reads the bucket");
             let header = *batch.header();
             self.remote.searches.in_batch.insert(cx.remote(RemoteOp::FindTime { batch, time, from }), (search, header));
             return Next::Submitted;
         }
         let Some(index) = self.remote.cache.index(id, &segment) else {
-            self.remote.cache.request_index(cx, (id, dir), &segment);
+            // This requests the index, unless the block is on its way.
+            self.remote.cache.request(cx, (id, dir), &segment, from);
             return Next::Wait;
         };
         match index.blocks_from(from).iter().find(|block| block.max_timestamp >= time).map(|block| block.offsets.start) {
             Some(base) if base <= from => {
                 self.remote.cache.request(cx, (id, dir), &segment, from);
+                self.remote.cache.release(cx, id, false, from);
                 Next::Wait
             }
             later => Next::Skip(later.unwrap_or(segment.end).min(segment.end)),
