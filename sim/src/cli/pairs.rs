@@ -61,6 +61,6 @@ mod tests {
         let missed: Vec<&str> = report.iter().filter_map(|line| line.strip_prefix("never met: ")).collect();
         assert_eq!(missed, ["compaction and truncation; cut", "retention and truncation", "truncation and cut", "cut and kill"]);
         assert!(report.contains(&"never used: pause".to_owned()));
-        assert!(report.last().unwrap().starts_with("pairs that met: 1 of 300 of features, 4 of 75 of a feature and a fault, 0 of 3 "));
+        assert!(report.last().unwrap().starts_with("pairs that met: 1 of 325 of features, 4 of 78 of a feature and a fault, 0 of 3 "));
     }
 }

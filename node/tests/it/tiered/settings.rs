@@ -14,12 +14,13 @@ const S3: &str = "remote.log.storage.url=s3://bucket/prefix\nrsm.config.access.k
 const GOOGLE: &str = "remote.log.storage.url=gs://bucket\nrsm.config.bearer.token=SECRET-token";
 const AZURE: &str = "remote.log.storage.url=az://container\nrsm.config.account.name=account\nrsm.config.sas.token=sv=1&sig=SECRET";
 
-/// Gives every request the same response, whose body repeats the request. Returns its URL.
+/// Gives every request the same response: an empty listing, or an error that repeats the request. Returns its URL.
 async fn mock(status: StatusCode, code: &'static str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     let respond = move |request| async move {
-        let body = format!("<?xml version=\"1.0\"?>\n<Error><Code>{code}</Code>\n<Message>{request:?} SECRET</Message></Error>");
+        let error = format!("<?xml version=\"1.0\"?>\n<Error><Code>{code}</Code>\n<Message>{request:?} SECRET</Message></Error>");
+        let body = if status.is_success() { "<ListBucketResult/>".to_owned() } else { error };
         Ok::<_, Infallible>(Response::builder().status(status).header("etag", "\"1\"").body(Body::from(body)).expect("it is valid"))
     };
     tokio::spawn(async move {
