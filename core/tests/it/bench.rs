@@ -176,7 +176,7 @@ impl Bench {
                 Effect::Close { why, .. } => self.notes.push(format!("closed: {why}")),
                 Effect::Call { to, .. } => self.called.push(to),
                 Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } | Effect::HangUp { .. } => {}
-                other => panic!("unhandled effect {other:?}"),
+                other @ (Effect::Remote { .. } | _) => panic!("unhandled effect {other:?}"),
             }
         }
         self.broker.check();

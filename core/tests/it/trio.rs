@@ -419,7 +419,7 @@ impl Trio {
             Effect::Halt { why } => panic!("node {node} halts: {why:?}"),
             Effect::Close { why, .. } => self.notes.push((node, format!("closed: {why}"))),
             Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } => {}
-            other => panic!("unhandled effect {other:?}"),
+            other @ (Effect::Remote { .. } | _) => panic!("unhandled effect {other:?}"),
         }
     }
 
