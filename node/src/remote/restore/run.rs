@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// How often a partition's manifest is read again because a running source has deleted segments.
 const RELOADS_MAX: usize = 10;
 
-/// Is told the size of each segment that has been copied, or was there already.
+/// Called with the size of each segment that has been copied, or was there already.
 type Progress<'a> = &'a (dyn Fn(u64) + Sync);
 
 impl Plan {
