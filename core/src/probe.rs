@@ -573,6 +573,10 @@ mutants! {
     OrphansStay = "orphans-stay",
     /// The objects of a deleted topic stay in the bucket.
     DeletedTopicStays = "deleted-topic-stays",
+    /// A leader waits forever for an upload that has timed out (Aiven's tiered storage plugin, issue 820).
+    UploadAwaitedForever = "upload-awaited-forever",
+    /// No request is handled while a search by timestamp waits for the bucket (KAFKA-15859).
+    RemoteSearchBlocks = "remote-search-blocks",
 }
 
 #[cfg(feature = "sim")]

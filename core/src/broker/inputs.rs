@@ -7,6 +7,7 @@ use super::context::{CallOutcome, Deadline, LOCAL, Phase, StoreOutcome};
 use super::dir_health::DirHealthMonitor;
 use super::io::{Fetched, Unreachable};
 use crate::id::{CallId, ConnId, CorrelationId, Ticket};
+use crate::mutant;
 use crate::partition::SHARE_STATE_TOPIC;
 use crate::protocol::RequestHeader;
 use crate::remote::RemoteOutcome;
@@ -52,13 +53,15 @@ impl Broker {
         has_run |=
             self.drain(|Self { cx, metadata, replicas, api, .. }| api.fetch.resume_next(cx, metadata, replicas, &api.admission.throttling));
         self.api.log_gate.release(&self.cx, self.metadata.image(), &self.replicas, &mut self.api.connections);
-        has_run |= self.drain(Self::handle_next_request);
+        if !(mutant!(RemoteSearchBlocks) && self.replicas.has_remote_searches()) {
+            has_run |= self.drain(Self::handle_next_request);
+        }
         has_run |= self.run_share_work();
         has_run |= self.api.verifier.send_ready(&mut self.cx, self.metadata.image(), &mut self.api.connections);
         has_run |= self.markers.send_ready(&mut self.cx, self.metadata.image());
         self.fetchers.send_ready(&mut self.cx, self.metadata.image(), &self.replicas);
         has_run |= self.drain(|Self { cx, metadata, replicas, tiering, groups, .. }| {
-            tiering.run(cx, (metadata.applied(), metadata.image()), replicas, &|index| groups.coordinator().offsets_in(index))
+            tiering.run(cx, metadata, replicas, &|index| groups.coordinator().offsets_in(index))
         });
         has_run
     }

@@ -16,6 +16,9 @@ pub const ID: &str = "klamm.remote.id";
 /// A hidden topic config: its [`Origin`]. A request that creates a topic may set it to [`Origin::Restored`].
 pub const ORIGIN: &str = "klamm.remote.origin";
 
+/// Followed by a series, a hidden cluster default: the last number of that series, once another controller has taken over.
+const CLOSED: &str = "klamm.remote.closed.";
+
 /// Kafka's message, for a cluster without a bucket.
 pub(crate) const DISABLED: &str =
     "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage.";
@@ -23,7 +26,7 @@ pub(crate) const DISABLED: &str =
 /// Whether only the controller sets this config. `DescribeConfigs` shows it only to a request that names it.
 #[must_use]
 pub fn is_hidden(name: &str) -> bool {
-    name == ID || name == ORIGIN
+    name == ID || name == ORIGIN || name.starts_with(CLOSED)
 }
 
 /// Identifies a bucket without revealing its URL.
@@ -55,8 +58,8 @@ pub struct RemoteTopicId {
     pub(crate) owner: Owner,
     /// Rises within a cluster.
     pub(crate) number: u64,
-    /// Keeps ids distinct even if the metadata log is rolled back.
-    pub(crate) nonce: u32,
+    /// Drawn by each active controller. It keeps ids distinct even if the metadata log is rolled back.
+    pub(crate) series: u32,
 }
 
 impl RemoteTopicId {
@@ -64,8 +67,8 @@ impl RemoteTopicId {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (owner, rest) = text.split_once("/topics/")?;
-        let (number, nonce) = rest.split_once('-')?;
-        let id = Self { owner: Owner::parse(owner)?, number: number.parse().ok()?, nonce: u32::from_str_radix(nonce, 16).ok()? };
+        let (number, series) = rest.split_once('-')?;
+        let id = Self { owner: Owner::parse(owner)?, number: number.parse().ok()?, series: u32::from_str_radix(series, 16).ok()? };
         Some(id).filter(|id| id.to_string() == text)
     }
 
@@ -73,6 +76,11 @@ impl RemoteTopicId {
     #[must_use]
     pub fn of(configs: &Properties) -> Option<Self> {
         Self::parse(configs.get(ID)?)
+    }
+
+    /// The cluster default that closes its series.
+    pub(crate) fn closing_key(self) -> String {
+        format!("{CLOSED}{:08x}", self.series)
     }
 
     /// The cluster that issued it.
@@ -84,7 +92,7 @@ impl RemoteTopicId {
 
 impl fmt::Display for RemoteTopicId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/topics/{}-{:08x}", self.owner, self.number, self.nonce)
+        write!(f, "{}/topics/{}-{:08x}", self.owner, self.number, self.series)
     }
 }
 

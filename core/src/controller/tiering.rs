@@ -24,6 +24,10 @@ fn bucket_of<'a>(mut features: impl Iterator<Item = &'a String>) -> Option<&'a S
     features.find(|name| name.starts_with(BUCKET_FEATURE))
 }
 
+fn record(resource: Resource, name: &str, value: Option<String>) -> Record {
+    Record::Config(ConfigRecord { resource_type: resource.kind.wire(), resource_name: resource.name, name: name.to_owned(), value })
+}
+
 impl Image {
     /// The folder of a topic in the bucket, if it is tiered.
     #[must_use]
@@ -40,6 +44,23 @@ impl Image {
     /// The folder that was issued last.
     pub(crate) fn last_remote_id(&self) -> Option<RemoteTopicId> {
         RemoteTopicId::of(self.properties(&Resource::all_brokers()))
+    }
+
+    /// Whether this metadata log has issued the folder. A repair may have dropped the topics of others, whose objects must stay.
+    pub(crate) fn has_issued(&self, id: RemoteTopicId) -> bool {
+        let newest = self.last_remote_id().filter(|last| last.series == id.series).map(|last| last.number);
+        newest.or_else(|| self.closed_at(id)).is_some_and(|last| id.number <= last)
+    }
+
+    /// The last number of the series of `id`, if that is closed.
+    fn closed_at(&self, id: RemoteTopicId) -> Option<u64> {
+        self.properties(&Resource::all_brokers()).get(&id.closing_key())?.parse().ok()
+    }
+
+    /// What a new controller writes before it issues a folder. Its log may lack numbers that the last series has used.
+    pub(crate) fn close_remote_series(&self) -> Option<Record> {
+        let last = self.last_remote_id().filter(|last| self.closed_at(*last).is_none())?;
+        Some(record(Resource::all_brokers(), &last.closing_key(), Some(last.number.to_string())))
     }
 
     /// Whether a broker with these features could serve the tiered topics. A cluster can change its bucket's URL only while all brokers are down.
@@ -98,9 +119,6 @@ impl Planner<'_> {
 
     /// The records that give a topic its folder, or take it away. `earlier` are the request's records so far.
     pub(super) fn tiering_records(&mut self, topic: &str, after: &Properties, origin: Origin, earlier: &[Record]) -> Vec<Record> {
-        let record = |resource: Resource, name: &str, value: Option<String>| {
-            Record::Config(ConfigRecord { resource_type: resource.kind.wire(), resource_name: resource.name, name: name.to_owned(), value })
-        };
         match (self.image.remote_id(topic).is_some(), remote::is_enabled(after, self.image.layers(self.config))) {
             (false, true) => {
                 let id = self.next_remote_id(earlier).to_string();
@@ -119,11 +137,12 @@ impl Planner<'_> {
     fn next_remote_id(&mut self, earlier: &[Record]) -> RemoteTopicId {
         let configs = earlier.iter().rev().filter_map(|record| if let Record::Config(config) = record { Some(config) } else { None });
         let issued = configs.filter(|config| config.name == ID).find_map(|config| RemoteTopicId::parse(config.value.as_ref()?));
-        let nonce = self.rng.random();
-        match issued.or_else(|| self.image.last_remote_id()) {
-            Some(last) => RemoteTopicId { number: last.number + 1, nonce, ..last },
-            None => RemoteTopicId { owner: Owner(self.rng.random()), number: 1, nonce },
+        let last = issued.or_else(|| self.image.last_remote_id());
+        let mut id = last.unwrap_or_else(|| RemoteTopicId { owner: Owner(self.rng.random()), number: 0, series: self.rng.random() });
+        while self.image.closed_at(id).is_some() {
+            id.series = self.rng.random();
         }
+        RemoteTopicId { number: id.number + 1, ..id }
     }
 }
 

@@ -339,9 +339,6 @@ impl ManifestLoader {
     }
 
     fn read(&self, sequence: u64, head: Option<Box<Manifest>>) -> LoadStep {
-        LoadStep::Next(
-            Self { dir: self.dir, reading: Some(sequence), head },
-            RemoteOp::Get { key: self.dir.manifest(sequence), range: None },
-        )
+        LoadStep::Next(Self { dir: self.dir, reading: Some(sequence), head }, RemoteOp::Get { key: self.dir.manifest(sequence) })
     }
 }

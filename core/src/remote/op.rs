@@ -28,8 +28,13 @@ pub enum RemoteOp {
     Get {
         /// The object.
         key: String,
-        /// `None` for all of it.
-        range: Option<Range<u64>>,
+    },
+    /// Reads parts of an object with one request. Each gets memory of its own.
+    GetRanges {
+        /// The object.
+        key: String,
+        /// At least one. Each starts where the one before it ends.
+        ranges: Vec<Range<u64>>,
     },
     /// Lists the names of the objects and folders directly in a folder.
     List {
@@ -75,6 +80,8 @@ pub enum RemoteReply {
     Done,
     /// `Get`
     Content(Bytes),
+    /// `GetRanges`, one for each range. They are shorter if the object is.
+    Ranges(Vec<Bytes>),
     /// `List`, in any order.
     Names(Vec<String>),
     /// `FindTime`
@@ -86,6 +93,10 @@ impl RemoteReply {
     #[must_use]
     pub fn into_content(self) -> Bytes {
         if let Self::Content(content) = self { content } else { unreachable!("a read was completed with {self:?}") }
+    }
+
+    pub(crate) fn into_ranges(self) -> Vec<Bytes> {
+        if let Self::Ranges(ranges) = self { ranges } else { unreachable!("a read was completed with {self:?}") }
     }
 
     /// The result of a `List`.

@@ -14,7 +14,7 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 
-const TOPIC: RemoteTopicId = RemoteTopicId { owner: Owner(0xab), number: 7, nonce: 0xc };
+const TOPIC: RemoteTopicId = RemoteTopicId { owner: Owner(0xab), number: 7, series: 0xc };
 const NAME: SegmentName = SegmentName { term: 1, number: 0 };
 
 fn dir() -> PartitionDir {
@@ -48,7 +48,7 @@ impl Folder {
             step = match step {
                 LoadStep::Done(manifest) => return Ok(manifest),
                 LoadStep::Next(loader, op) => {
-                    let RemoteOp::Get { key, range: None } = op else { panic!("{op:?}") };
+                    let RemoteOp::Get { key } = op else { panic!("{op:?}") };
                     loader.advance(self.0.get(&key).map(|it| RemoteReply::Content(it.clone().into())).ok_or(RemoteFault::NotFound))?
                 }
             };

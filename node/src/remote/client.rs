@@ -132,7 +132,7 @@ mod tests {
     }
 
     fn get(key: &str) -> RemoteOp {
-        RemoteOp::Get { key: key.to_owned(), range: Some(2..5) }
+        RemoteOp::GetRanges { key: key.to_owned(), ranges: vec![1..2, 2..5] }
     }
 
     fn list(dir: &str) -> RemoteOp {
@@ -158,7 +158,7 @@ mod tests {
             (get("a/b/2"), Err(RemoteFault::NotFound)),
             (copy("a/b/2"), Err(RemoteFault::NotFound)),
             (copy("a/b/1"), Ok(RemoteReply::Done)),
-            (get("c/d"), Ok(RemoteReply::Content(Bytes::from("cde")))),
+            (get("c/d"), Ok(RemoteReply::Ranges(vec![Bytes::from("b"), Bytes::from("cde")]))),
             (RemoteOp::Delete { keys: vec!["none".to_owned(), "c/d".to_owned()] }, Ok(RemoteReply::Done)),
         ] {
             assert_eq!(client.perform(op.clone()).await, expected, "{op:?}");

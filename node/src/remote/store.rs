@@ -4,6 +4,7 @@ use super::cloud;
 use super::errors::{self, Secrets};
 use super::folder::Folder;
 use crate::config::bucket::OPTION_PREFIX;
+use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use klamm_core::config::remote::URL;
@@ -11,6 +12,7 @@ use klamm_core::remote::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt as _, PutMode};
 use reqwest::Url;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub(super) struct Store {
@@ -49,7 +51,7 @@ impl Store {
         if let RemoteOp::FindTime { batch, time, from } = op {
             return tokio::task::spawn_blocking(move || find_time(&batch, time, from)).await.expect("the search does not panic");
         }
-        let may_be_absent = matches!(op, RemoteOp::Get { .. } | RemoteOp::Copy { .. });
+        let may_be_absent = matches!(op, RemoteOp::Get { .. } | RemoteOp::GetRanges { .. } | RemoteOp::Copy { .. });
         let may_exist = matches!(op, RemoteOp::Put { is_exclusive: true, .. });
         self.checked(op).await.map_err(|error| {
             if may_be_absent && errors::is_missing_object(&error) {
@@ -77,10 +79,8 @@ impl Store {
                 let mode = if is_exclusive { PutMode::Create } else { PutMode::Overwrite };
                 self.objects.put_opts(&Path::parse(key)?, content.into_iter().collect(), mode.into()).await?;
             }
-            RemoteOp::Get { key, range } => {
-                let found = self.objects.get_opts(&Path::parse(key)?, GetOptions::new().with_range(range)).await?;
-                return found.bytes().await.map(RemoteReply::Content);
-            }
+            RemoteOp::Get { key } => return self.objects.get(&Path::parse(key)?).await?.bytes().await.map(RemoteReply::Content),
+            RemoteOp::GetRanges { key, ranges } => return self.get_ranges(Path::parse(key)?, ranges).await.map(RemoteReply::Ranges),
             RemoteOp::List { dir } => return self.list(Path::parse(dir)?).await.map(RemoteReply::Names),
             RemoteOp::Delete { keys } => self.delete(stream::iter(keys).map(|key| Ok(Path::parse(key)?)).boxed()).await?,
             RemoteOp::DeleteAll { dir } => self.delete_all(Path::parse(dir)?).await?,
@@ -88,6 +88,27 @@ impl Store {
             RemoteOp::FindTime { .. } | _ => unreachable!("not a request to the store"),
         }
         Ok(RemoteReply::Done)
+    }
+
+    async fn get_ranges(&self, path: Path, ranges: Vec<Range<u64>>) -> Result<Vec<Bytes>, Error> {
+        if self.is_folder() {
+            return self.objects.get_ranges(&path, &ranges).await;
+        }
+        // For other stores, the library would return slices of one buffer, which the last of them would keep in memory.
+        let whole = ranges.first().zip(ranges.last()).map(|(first, last)| first.start..last.end);
+        let mut body = self.objects.get_opts(&path, GetOptions::new().with_range(whole)).await?.into_stream();
+        let (mut parts, mut chunk) = (Vec::new(), Some(Bytes::new()));
+        for len in ranges.iter().map(|range| (range.end - range.start) as usize) {
+            let mut part = Vec::with_capacity(len);
+            while let Some(rest) = chunk.as_mut().filter(|_| part.len() < len) {
+                part.extend_from_slice(&rest.split_to(rest.len().min(len - part.len())));
+                if rest.is_empty() {
+                    chunk = body.try_next().await?;
+                }
+            }
+            parts.push(part.into());
+        }
+        Ok(parts)
     }
 
     async fn list(&self, dir: Path) -> Result<Vec<String>, Error> {

@@ -219,14 +219,14 @@ impl FaultyBucket {
             std::fs::write(&temporary, content).and_then(|()| std::fs::rename(temporary, path)).map(|()| RemoteReply::Done)
         };
         match op {
-            RemoteOp::Get { key, range: None } => Ok(RemoteReply::Content(std::fs::read(self.root.join(key))?.into())),
+            RemoteOp::Get { key } => Ok(RemoteReply::Content(std::fs::read(self.root.join(key))?.into())),
             RemoteOp::List { dir } => {
                 let entries = std::fs::read_dir(self.root.join(dir)).into_iter().flatten().flatten();
                 Ok(RemoteReply::Names(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()))
             }
             RemoteOp::Copy { from, to } => write(to, std::fs::read(self.root.join(from))?),
             RemoteOp::Put { key, content, .. } => write(key, content.concat()),
-            RemoteOp::Get { .. } | RemoteOp::Delete { .. } | RemoteOp::DeleteAll { .. } | RemoteOp::FindTime { .. } | _ => {
+            RemoteOp::GetRanges { .. } | RemoteOp::Delete { .. } | RemoteOp::DeleteAll { .. } | RemoteOp::FindTime { .. } | _ => {
                 panic!("a restore does not need this operation")
             }
         }

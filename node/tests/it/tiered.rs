@@ -64,8 +64,13 @@ impl Tiered {
     }
 
     fn crash_and_restart(&mut self) {
+        self.while_stopped(|| {});
+    }
+
+    fn while_stopped(&mut self, change: impl FnOnce()) {
         self.node.signal(Signal::KILL);
         self.node.wait();
+        change();
         self.node = self.site.serve();
         self.address = self.node.address();
     }

@@ -49,12 +49,12 @@ impl Objects {
             RemoteOp::Put { key, is_exclusive: true, .. } if self.by_key.contains_key(&key) => return Err(RemoteFault::Exists),
             RemoteOp::Put { key, content, .. } => self.put(key, content.concat().into()),
             RemoteOp::Copy { from, to } => self.put(to, self.get(&from).ok_or(RemoteFault::NotFound)?.clone()),
-            RemoteOp::Get { key, range } => {
+            RemoteOp::Get { key } => return self.get(&key).cloned().map(RemoteReply::Content).ok_or(RemoteFault::NotFound),
+            RemoteOp::GetRanges { key, ranges } => {
+                assert!(!ranges.is_empty() && ranges.is_sorted_by(|one, next| one.end == next.start), "{ranges:?} are not adjacent");
                 let object = self.get(&key).ok_or(RemoteFault::NotFound)?;
                 let within = |at: u64| object.len().min(at as usize);
-                return Ok(RemoteReply::Content(
-                    range.map_or(object.clone(), |range| object.slice(within(range.start)..within(range.end))),
-                ));
+                return Ok(RemoteReply::Ranges(ranges.iter().map(|range| object.slice(within(range.start)..within(range.end))).collect()));
             }
             RemoteOp::List { dir } => {
                 let names = self.below(&dir).filter_map(|key| key[dir.len()..].split('/').find(|part| !part.is_empty()));
@@ -118,6 +118,15 @@ struct State {
 }
 
 impl State {
+    fn garble(&mut self, content: &[u8]) -> Bytes {
+        let (mut content, at) = (content.to_vec(), self.rng.random_range(0..content.len().max(1)));
+        match content.get_mut(at).filter(|_| self.rng.random_ratio(3, 4)) {
+            Some(byte) => *byte ^= 1 << self.rng.random_range(0..8),
+            None => content.truncate(at),
+        }
+        content.into()
+    }
+
     fn advance(&mut self, now: u64) {
         while self.in_transit.first_key_value().is_some_and(|((at, _), _)| *at <= now) {
             let ((_, number), (op, is_awaited)) = self.in_transit.pop_first().expect("it is not empty");
@@ -151,7 +160,7 @@ impl Bucket {
             _ if rng.random_ratio(knobs.faults, 100) => &[Fault::Refused, Fault::TimesOut, Fault::Slow, Fault::Garbled],
             _ => &[],
         };
-        let may_garble = matches!(op, RemoteOp::Get { .. } | RemoteOp::Put { is_exclusive: true, .. });
+        let may_garble = matches!(op, RemoteOp::Get { .. } | RemoteOp::GetRanges { .. } | RemoteOp::Put { is_exclusive: true, .. });
         let fault = (!kinds.is_empty()).then(|| kinds[rng.random_range(0..kinds.len())]).filter(|it| may_garble || *it != Fault::Garbled);
         let took = rng.random_range(1..=if matches!(fault, Some(Fault::TimesOut | Fault::Slow)) { TIMEOUT } else { knobs.latency.max(1) });
         let is_late = fault == Some(Fault::TimesOut) && rng.random_bool(0.5);
@@ -168,13 +177,11 @@ impl Bucket {
         let state = &mut *self.state();
         state.advance(pending.ends);
         match (pending.fault, state.outcomes.remove(&pending.number)) {
-            (Some(Fault::Garbled), Some(Ok(RemoteReply::Content(content)))) => {
-                let (mut content, at) = (content.to_vec(), state.rng.random_range(0..content.len().max(1)));
-                match content.get_mut(at).filter(|_| state.rng.random_ratio(3, 4)) {
-                    Some(byte) => *byte ^= 1 << state.rng.random_range(0..8),
-                    None => content.truncate(at),
-                }
-                Ok(RemoteReply::Content(content.into()))
+            (Some(Fault::Garbled), Some(Ok(RemoteReply::Content(content)))) => Ok(RemoteReply::Content(state.garble(&content))),
+            (Some(Fault::Garbled), Some(Ok(RemoteReply::Ranges(mut parts)))) => {
+                let at = state.rng.random_range(0..parts.len());
+                parts[at] = state.garble(&parts[at]);
+                Ok(RemoteReply::Ranges(parts))
             }
             (Some(Fault::Garbled), Some(Ok(_))) => Err(RemoteFault::Exists),
             (_, Some(outcome)) => outcome,

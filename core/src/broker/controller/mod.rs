@@ -97,6 +97,7 @@ impl QuorumController {
                 Err(why) => return cx.halt_on_metadata(why),
             }
         }
+        records.extend(metadata.planned().close_remote_series().map(Entry::from));
         metadata.propose(cx, replicas, records);
         self.expire_sessions(cx, metadata, replicas);
         self.start_elections(cx);

@@ -43,6 +43,12 @@ impl MetadataManager {
         log.epochs().latest().or_else(|| self.snapshots.ids().rev().find(|id| id.end == log.end()).map(|id| id.epoch))
     }
 
+    /// The epoch of the last applied record, unless the log is closed.
+    pub(crate) fn applied_epoch(&self, replicas: &ReplicaManager) -> Option<LeaderEpoch> {
+        let snapshot = self.snapshots.ids().find(|id| id.end == self.applied());
+        snapshot.map(|id| id.epoch).or_else(|| replicas.log(METADATA)?.epochs().at(self.applied().plus(-1)))
+    }
+
     pub(crate) fn quorum_deadline(&self, replicas: &ReplicaManager) -> Deadline {
         self.quorum()?.deadline().filter(|_| replicas.log(METADATA).is_some()).map(|at| (at, "metadata quorum timeout"))
     }

@@ -14,11 +14,12 @@ mod writer;
 pub(crate) use publisher::GroupOffsets;
 
 use super::context::{Context, Deadline, Operations, Phase, TimerKind, Timers};
+use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
 use crate::collections::{SortedMap, SortedSet};
 use crate::config::remote::RemoteConfig;
 use crate::controller::{Change, Image};
-use crate::id::{Offset, Ticket};
+use crate::id::Ticket;
 use crate::partition::PartitionId;
 use crate::remote::RemoteOutcome;
 use crate::remote::layout::PartitionDir;
@@ -133,7 +134,7 @@ impl Tiering {
     pub(crate) fn run(
         &mut self,
         cx: &mut Context,
-        (applied, image): (Offset, &Image),
+        metadata: &MetadataManager,
         replicas: &mut ReplicaManager,
         groups: GroupOffsets<'_>,
     ) -> bool {
@@ -142,13 +143,13 @@ impl Tiering {
         }
         let has_changes = !self.changed.is_empty();
         while let Some(id) = self.changed.pop_first() {
-            self.follow_leadership(cx, image, replicas, id);
+            self.follow_leadership(cx, metadata.image(), replicas, id);
             self.advance(cx, replicas, id);
         }
         if cx.phase() == Phase::Running {
             self.start_commits(cx, replicas);
             self.start_uploads(cx, replicas);
-            if let Some(at) = self.publisher.run(cx, &self.config, (applied, image), replicas, groups) {
+            if let Some(at) = self.publisher.run(cx, &self.config, metadata, replicas, groups) {
                 self.timers.set_at(at, Timer::Resume);
             }
         }

@@ -4,6 +4,7 @@
 //! themselves for that one, or have old metadata: an older version of an object has a lower name, and a folder that is garbage stays so.
 
 use crate::broker::context::{Context, Operations};
+use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use crate::collections::{SortedMap, SortedSet};
 use crate::config::remote::{self, Owner, RemoteConfig, RemoteTopicId};
@@ -86,7 +87,7 @@ impl Publisher {
         &mut self,
         cx: &mut Context,
         config: &RemoteConfig,
-        (applied, image): (Offset, &Image),
+        metadata: &MetadataManager,
         replicas: &ReplicaManager,
         groups: GroupOffsets<'_>,
     ) -> Option<Instant> {
@@ -95,6 +96,7 @@ impl Publisher {
         if !(wants_catalog || wants_groups || self.lists_topics) || self.writes.len() > 0 || cx.now() < self.not_before {
             return None;
         }
+        let image = metadata.image();
         let is_first = image.brokers().keys().find(|id| image.is_active(**id)) == Some(&cx.me());
         let Some(owner) = image.last_remote_id().map(RemoteTopicId::owner) else {
             (self.is_catalog_current, self.lists_topics, self.groups_at) = (true, false, cx.now().after(config.upload_interval));
@@ -102,9 +104,9 @@ impl Publisher {
         };
         if wants_catalog {
             self.catalog_not_before = cx.now().after(config.backoff.max(PAUSE_PER_TOPIC.saturating_mul(image.counts().0 as u32)));
-            if is_first {
+            if let Some(epoch) = metadata.applied_epoch(replicas).filter(|_| is_first) {
                 self.is_catalog_current = true;
-                self.put(cx, Document::Catalog, layout::catalog_dir(owner), &format!("{:020}", applied.0), catalog(cx, image).encode());
+                self.put(cx, Document::Catalog, layout::catalog_dir(owner), (epoch, metadata.applied()), catalog(cx, image).encode());
                 return Some(self.catalog_not_before);
             }
         }
@@ -140,12 +142,13 @@ impl Publisher {
         }
         self.next_group_partition = Some(PartitionIndex(index.0 + 1));
         self.written_groups.insert(index, (epoch, high));
-        let (dir, version) = (format!("{}/{index}", layout::groups_dir(owner)), format!("{:010}-{:020}", epoch.0, high.0));
-        self.put(cx, Document::Groups(index), dir, &version, GroupOffset::encode_all(rows.into_iter()));
+        let dir = format!("{}/{index}", layout::groups_dir(owner));
+        self.put(cx, Document::Groups(index), dir, (epoch, high), GroupOffset::encode_all(rows.into_iter()));
     }
 
-    fn put(&mut self, cx: &mut Context, document: Document, dir: String, version: &str, content: Bytes) {
-        let op = RemoteOp::Put { key: format!("{dir}/{version}"), content: vec![content], is_exclusive: false };
+    /// The name starts with the epoch, because a repair or an unclean election can lower the offset.
+    fn put(&mut self, cx: &mut Context, document: Document, dir: String, (epoch, offset): (LeaderEpoch, Offset), content: Bytes) {
+        let op = RemoteOp::Put { key: format!("{dir}/{:010}-{:020}", epoch.0, offset.0), content: vec![content], is_exclusive: false };
         self.writes.insert(cx.remote(op), Step::Put(document, dir));
     }
 
@@ -204,8 +207,7 @@ impl Publisher {
         let live: SortedSet<RemoteTopicId> = image.tiered_topics().map(|(_, id)| id).collect();
         let folders =
             listing.into_names().into_iter().filter_map(|name| RemoteTopicId::parse(&format!("{}/{name}", layout::topics_dir(last.owner))));
-        for id in
-            folders.filter(|id| id.number <= last.number && !live.contains(id) && !mutant!(DeletedTopicStays)).take(super::REQUESTS_MAX)
+        for id in folders.filter(|id| image.has_issued(*id) && !live.contains(id) && !mutant!(DeletedTopicStays)).take(super::REQUESTS_MAX)
         {
             probe!("the objects of a deleted topic are removed");
             cx.info(format!("tiered storage: deleting {id}, whose topic was deleted or is no longer tiered"));

@@ -133,6 +133,7 @@ impl Tiering {
         let Some(writer) = self.current(put.attempt) else { return };
         match outcome {
             Ok(_) => writer.uploads.iter_mut().filter(|(segment, _)| segment.name == put.name).for_each(|upload| upload.1 = true),
+            Err(_) if mutant!(UploadAwaitedForever) => {}
             Err(fault) => {
                 let why = format!("cannot write {}: {fault}", writer.dir.segment(put.name));
                 self.fail(cx, replicas, put.attempt.id, &why);

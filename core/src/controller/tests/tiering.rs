@@ -88,6 +88,30 @@ fn a_topic_keeps_its_folder_until_tiering_is_disabled_and_never_gets_it_again() 
 }
 
 #[test]
+fn folders_that_a_rolled_back_log_has_lost_never_count_as_issued() {
+    let next_folder = |cluster: &mut Cluster| {
+        assert_eq!(replace(cluster, TOPIC, &[("remote.log.delete.on.disable", "true")]), "");
+        assert_eq!(replace(cluster, TOPIC, &[(ENABLE, "true")]), "");
+        cluster.bench.controller.image().remote_id("t").unwrap()
+    };
+    let [mut original, mut repaired] = [(); 2].map(|()| with_bucket());
+    let [kept, same] = [&mut original, &mut repaired].map(|cluster| (create(cluster), next_folder(cluster)).1);
+    assert_eq!(kept, same);
+    let lost = [(); 2].map(|()| next_folder(&mut original));
+
+    let mut issued = vec![kept];
+    for _ in 0..2 {
+        let closing = repaired.bench.controller.planned().close_remote_series().unwrap();
+        repaired.bench.propose(vec![closing]);
+        assert_eq!(repaired.bench.controller.planned().close_remote_series(), None);
+        issued.extend([(); 2].map(|()| next_folder(&mut repaired)));
+        assert_eq!(replace(&mut repaired, BROKER, &[("min.insync.replicas", "1")]), "");
+        let image = repaired.bench.controller.image();
+        assert!(issued.iter().all(|id| image.has_issued(*id)) && !lost.iter().any(|id| image.has_issued(*id)), "{issued:?}, {lost:?}");
+    }
+}
+
+#[test]
 fn a_tiered_topic_cannot_inherit_compaction() {
     let mut cluster = with_bucket();
     create(&mut cluster);

@@ -31,7 +31,7 @@ impl<'a> Store<'a> {
     pub(super) async fn newest<T>(&self, dir: &str, decode: fn(&[u8]) -> Result<T, String>) -> Result<Option<T>, String> {
         retry(|| async move {
             let Some(key) = layout::newest(&self.list_once(dir).await?).map(|name| format!("{dir}/{name}")) else { return Ok(None) };
-            let content = self.perform(RemoteOp::Get { key: key.clone(), range: None }).await.map_err(|fault| fault.to_string());
+            let content = self.perform(RemoteOp::Get { key: key.clone() }).await.map_err(|fault| fault.to_string());
             content.and_then(|reply| decode(&reply.into_content())).map(Some).map_err(|why| format!("cannot read {key}: {why}"))
         })
         .await

@@ -401,7 +401,9 @@ mod real {
                 return Ok(bytes);
             }
             let file = Arc::clone(&self.file);
-            self.from.wait(move || read_full(&file, at, len)).await
+            // Allocated here: glibc has an arena for each thread, and each would keep its own peak.
+            let buffer = Vec::with_capacity(len);
+            self.from.wait(move || read_full(&file, at, len, buffer)).await
         }
 
         fn is_warm(&self, at: u64, len: usize) -> bool {
@@ -513,8 +515,7 @@ mod real {
         Ok(())
     }
 
-    fn read_full(file: &fs::File, at: u64, len: usize) -> io::Result<Bytes> {
-        let mut buffer = Vec::with_capacity(len);
+    fn read_full(file: &fs::File, at: u64, len: usize, mut buffer: Vec<u8>) -> io::Result<Bytes> {
         while buffer.len() < len {
             let position = at + buffer.len() as u64;
             match pread(file, spare_capacity(&mut buffer), position) {

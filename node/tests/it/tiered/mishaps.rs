@@ -6,6 +6,7 @@ use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use klamm_core::wire::{Request, Response};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// The only entry of a folder, besides the bucket's marker.
 fn only_folder(dir: &Path) -> PathBuf {
@@ -33,6 +34,27 @@ fn a_topic_that_was_tiered_later_uploads_nothing_to_a_wrong_bucket() {
     tiered.crash_and_restart();
     tiered.await_only_remote(40);
     tiered.assert_reads("--from-beginning", 0..40);
+}
+
+#[test]
+fn the_objects_of_a_topic_that_the_metadata_has_lost_are_kept() {
+    let mut tiered = Tiered::start("tiered-rollback");
+    let [data, backup] = ["data", "backup"].map(|name| tiered.site.path(name));
+    tiered.while_stopped(|| assert!(Command::new("cp").arg("-a").args([&data, &backup]).status().unwrap().success()));
+    tiered.run("topic create lost -P 1 -c remote.storage.enable=true").unwrap();
+    tiered.feed("produce lost", "record\n").unwrap();
+    tiered.until("it is uploaded", || tiered.objects("/segments/") == 1);
+    tiered.while_stopped(|| std::fs::remove_dir_all(&data).and_then(|()| std::fs::rename(&backup, &data)).unwrap());
+
+    // It gets the number that the lost topic had.
+    tiered.run("topic create next -P 1 -c remote.storage.enable=true").unwrap();
+    tiered.feed("produce next", "record\n").unwrap();
+    tiered.until("it is uploaded", || tiered.objects("/segments/") == 2);
+    for topic in ["next", "t"] {
+        tiered.run(&format!("topic delete {topic}")).unwrap();
+    }
+    tiered.until("the folders of both are deleted", || tiered.objects("/topics/1-") == 0 && tiered.objects("/segments/") < 2);
+    assert_eq!(tiered.objects("/segments/"), 1);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Downloads and caches the blocks and indexes of remote segments, within `remote.log.cache.bytes`.
 //!
-//! What a client asks for is downloaded in order of arrival, and stays until it is read or `HOLD` has passed. Reading ahead uses at most half of the cache.
+//! What a client asks for is downloaded in order of arrival, and stays until it is read or `HOLD` has passed. Reading ahead uses at most three
+//! quarters of the cache, and downloads several blocks with each request.
 
 use crate::broker::context::{Context, Operations};
 use crate::broker::replica::quotas::Quota;
@@ -28,7 +29,9 @@ const LONG_HOLD: Duration = Duration::from_secs(30);
 /// The pause of a partition whose download has failed.
 const RETRY: Duration = Duration::from_millis(300);
 /// Blocks to read ahead of a client that has read one block, and of one that keeps reading.
-const AHEAD: [u64; 2] = [2, 24];
+const AHEAD: [u64; 2] = [2, 32];
+/// Blocks that one request reads ahead. Stores charge for each request, in money and in CPU time.
+const RUN: u64 = 4;
 /// Each entry counts as at least this fraction of the cache. As many more may wait for room.
 const ENTRIES_MAX: u64 = 1024;
 
@@ -148,7 +151,8 @@ pub(super) struct BlockCache {
     /// Of the entries that are not queued, and of the downloads for entries that are gone.
     used: u64,
     queue: VecDeque<Key>,
-    downloads: Operations<(Key, u64)>,
+    /// The entries of each request, with their charges.
+    downloads: Operations<Vec<(Key, u64)>>,
     /// Partitions that download nothing until their readers are woken.
     paused: SortedMap<PartitionId, Instant>,
     quota: Quota,
@@ -239,11 +243,12 @@ impl BlockCache {
 
     fn start_queued(&mut self, cx: &mut Context) {
         while let Some(&key) = self.queue.front() {
-            if self.quota.is_exceeded(cx.now()) || !self.make_room(cx.now(), self.charge(&self.entries[&key]), HOLD) {
+            let charge = self.charge(&self.entries[&key]);
+            if self.quota.is_exceeded(cx.now()) || !self.make_room(cx.now(), charge, HOLD) {
                 return probe!("a remote read waits for room in the cache");
             }
             self.queue.pop_front();
-            self.download(cx, key);
+            self.download(cx, vec![(key, charge)]);
         }
     }
 
@@ -263,14 +268,16 @@ impl BlockCache {
         true
     }
 
-    fn download(&mut self, cx: &mut Context, key: Key) {
-        let charge = self.charge(&self.entries[&key]);
-        let entry = self.entries.get_mut(&key).expect("found above");
-        let ticket = cx.remote(RemoteOp::Get { key: entry.object.clone(), range: Some(entry.range.clone()) });
-        entry.state = State::Downloading(ticket);
-        self.quota.charge(cx.now(), entry.range.end - entry.range.start);
-        self.downloads.insert(ticket, (key, charge));
-        self.used += charge;
+    /// The entries are adjacent in one object.
+    fn download(&mut self, cx: &mut Context, run: Vec<(Key, u64)>) {
+        let ranges: Vec<_> = run.iter().map(|(key, _)| self.entries[key].range.clone()).collect();
+        self.quota.charge(cx.now(), ranges.iter().map(|range| range.end - range.start).sum());
+        let ticket = cx.remote(RemoteOp::GetRanges { key: self.entries[&run[0].0].object.clone(), ranges });
+        for (key, charge) in &run {
+            self.entries.get_mut(key).expect("found above").state = State::Downloading(ticket);
+            self.used += charge;
+        }
+        self.downloads.insert(ticket, run);
     }
 
     pub(super) fn awaits(&self, ticket: Ticket) -> bool {
@@ -285,25 +292,30 @@ impl BlockCache {
         outcome: RemoteOutcome,
         start_of: impl Fn(PartitionId) -> Offset,
     ) -> Option<PartitionId> {
-        let (key, charge) = self.downloads.take(ticket)?;
-        let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.state == State::Downloading(ticket)) else {
+        let mut contents = outcome.map(|reply| reply.into_ranges().into_iter());
+        let mut filled = None;
+        for (key, charge) in self.downloads.take(ticket)? {
+            let content = contents.as_mut().map(|all| all.next().unwrap_or_default()).map_err(|fault| fault.to_string());
+            let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.state == State::Downloading(ticket)) else {
+                self.used -= charge;
+                continue;
+            };
+            let Err(why) = content.and_then(|content| entry.fill(content)) else {
+                entry.state = State::Unread(cx.now());
+                self.downloaded_bytes += entry.range.end - entry.range.start;
+                filled = Some(key.id);
+                continue;
+            };
+            // Retention may have deleted it meanwhile.
+            if entry.end > start_of(key.id) {
+                probe!("a download from the bucket fails");
+                cx.report_bucket_error(&format!("cannot read offsets {} to {} from {}: {why}", key.base, entry.end, entry.object));
+            }
+            self.entries.remove(&key);
             self.used -= charge;
-            return None;
-        };
-        let Err(why) = outcome.map_err(|fault| fault.to_string()).and_then(|reply| entry.fill(reply.into_content())) else {
-            entry.state = State::Unread(cx.now());
-            self.downloaded_bytes += entry.range.end - entry.range.start;
-            return Some(key.id);
-        };
-        // Retention may have deleted it meanwhile.
-        if entry.end > start_of(key.id) {
-            probe!("a download from the bucket fails");
-            cx.report_bucket_error(&format!("cannot read offsets {} to {} from {}: {why}", key.base, entry.end, entry.object));
+            self.paused.entry(key.id).or_insert(cx.now().after(RETRY));
         }
-        self.entries.remove(&key);
-        self.used -= charge;
-        self.paused.entry(key.id).or_insert(cx.now().after(RETRY));
-        None
+        filled
     }
 
     /// A client has read up to `ahead.start`, and its records are remote up to `ahead.end`.
@@ -334,43 +346,60 @@ impl BlockCache {
         depth: u64,
     ) {
         let kept = self.entries.values().filter(|entry| entry.eviction_rank(cx.now(), LONG_HOLD).is_none());
-        let (mut room, mut left) = ((self.capacity / 2).saturating_sub(kept.map(|entry| self.charge(entry)).sum()), depth);
+        let (mut room, mut left) = ((self.capacity / 4 * 3).saturating_sub(kept.map(|entry| self.charge(entry)).sum()), depth);
+        let run_bytes = depth.min(RUN) * self.block_bytes;
         for segment in manifest.segments_from(ahead.start).take_while(|segment| segment.base < ahead.end) {
             let key = Key { id, is_block: false, base: segment.base };
-            if !self.prefetch(cx, key, &mut room, || Entry::index(dir, segment)) || left == 0 {
+            if !(self.keep_ahead(cx.now(), key) || self.prefetch(cx, vec![(key, Entry::index(dir, segment))], &mut room)) || left == 0 {
                 return;
             }
             let Some(index) = self.index(id, segment).cloned() else {
                 left = left.saturating_sub(u64::from(segment.bytes).div_ceil(self.block_bytes));
                 continue;
             };
-            for block in
-                index.blocks_from(ahead.start).iter().take(left as usize).filter(|it| it.offsets.start < ahead.end.min(segment.end))
-            {
-                let key = Key { id, is_block: true, base: block.offsets.start };
-                if !self.prefetch(cx, key, &mut room, || Entry::block(dir, segment, &index, block)) {
-                    return;
+            let blocks = index.blocks_from(ahead.start);
+            let blocks = &blocks[..blocks.partition_point(|block| block.offsets.start < ahead.end.min(segment.end))];
+            let key = |block: &Block| Key { id, is_block: true, base: block.offsets.start };
+            for group in blocks.chunk_by(|one, next| one.bytes.start / run_bytes == next.bytes.start / run_bytes) {
+                let is_missing: Vec<_> = group.iter().map(|block| (block, !self.keep_ahead(cx.now(), key(block)))).collect();
+                for run in is_missing.chunk_by(|one, next| one.1 == next.1).filter(|run| run[0].1) {
+                    let entries = |count| run[..count].iter().map(|(it, _)| (key(it), Entry::block(dir, segment, &index, it))).collect();
+                    // A client waits for room for a whole run, unless it needs these blocks next.
+                    let fewest = if left == depth { 1 } else { run.len() };
+                    match (fewest..=run.len()).rfind(|count| self.prefetch(cx, entries(*count), &mut room)) {
+                        Some(count) if count == run.len() => {}
+                        Some(_) | None => return,
+                    }
                 }
-                left -= 1;
+                left = left.saturating_sub(group.len() as u64);
+                if left == 0 {
+                    break;
+                }
             }
         }
     }
 
     /// Returns whether the entry is cached or on its way.
-    fn prefetch(&mut self, cx: &mut Context, key: Key, room: &mut u64, entry: impl FnOnce() -> Entry) -> bool {
-        if let Some(known) = self.entries.get_mut(&key) {
-            known.is_read_ahead = true;
-            known.keep(cx.now());
-            return true;
-        }
-        let entry = Entry { is_read_ahead: true, ..entry() };
-        let charge = self.charge(&entry);
+    fn keep_ahead(&mut self, now: Instant, key: Key) -> bool {
+        let Some(entry) = self.entries.get_mut(&key) else { return false };
+        entry.is_read_ahead = true;
+        entry.keep(now);
+        true
+    }
+
+    /// Starts to download adjacent entries, if all of them fit.
+    fn prefetch(&mut self, cx: &mut Context, entries: Vec<(Key, Entry)>, room: &mut u64) -> bool {
+        let run: Vec<_> = entries.iter().map(|(key, entry)| (*key, self.charge(entry))).collect();
+        let charge = run.iter().map(|(_, charge)| charge).sum();
         if charge > *room || self.quota.is_exceeded(cx.now()) || !self.make_room(cx.now(), charge, LONG_HOLD) {
             return false;
         }
+        if run.len() > 1 {
+            probe!("one request reads several remote blocks ahead");
+        }
         *room -= charge;
-        self.entries.insert(key, entry);
-        self.download(cx, key);
+        self.entries.extend(entries.into_iter().map(|(key, entry)| (key, Entry { is_read_ahead: true, ..entry })));
+        self.download(cx, run);
         true
     }
 

@@ -75,6 +75,10 @@ impl ReplicaManager {
         ticket
     }
 
+    pub(crate) fn has_remote_searches(&self) -> bool {
+        !self.remote.searches.is_empty()
+    }
+
     /// Continues the waiting searches of one partition, or of all.
     pub(super) fn resume_searches(&mut self, cx: &mut Context, id: Option<PartitionId>) {
         let resumed: Vec<Search> = self.remote.searches.waiting.extract_if(.., |search| id.is_none_or(|id| id == search.id)).collect();
