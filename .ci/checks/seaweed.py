@@ -94,7 +94,9 @@ class Seaweed:
                 return dict(sorted(found.items()))
 
 
-def send(connection: http.client.HTTPConnection, method: str, key: str, query: str = "", body: bytes = b"") -> bytes:
+def send(
+    connection: http.client.HTTPConnection, method: str, key: str, query: str = "", body: bytes = b"", span: range | None = None
+) -> bytes:
     """One request with an AWS Signature Version 4. The parameters of `query` must be sorted."""
     path, now, payload = f"/{BUCKET}/{key}".rstrip("/"), time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), "UNSIGNED-PAYLOAD"
     headers = {"host": f"{connection.host}:{connection.port}", "x-amz-content-sha256": payload, "x-amz-date": now}
@@ -104,11 +106,14 @@ def send(connection: http.client.HTTPConnection, method: str, key: str, query: s
     for part in (*scope.split("/"), f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"):
         signature = hmac.digest(signature, part.encode(), "sha256")
     headers["authorization"] = f"AWS4-HMAC-SHA256 Credential=admin/{scope}, SignedHeaders={names}, Signature={signature.hex()}"
+    if span:
+        headers["range"] = f"bytes={span.start}-{span.stop - 1}"
     try:
         connection.request(method, f"{path}?{query}" if query else path, body, headers)
         response = connection.getresponse()
         content = response.read()
     except http.client.HTTPException as error:
         raise NotYetError(f"{method} {path}: {error!r}") from None
-    require(response.status == http.HTTPStatus.OK, f"{method} {path}: status {response.status}: {content[:300]!r}")
+    expected = http.HTTPStatus.PARTIAL_CONTENT if span else http.HTTPStatus.OK
+    require(response.status == expected, f"{method} {path}: status {response.status}: {content[:300]!r}")
     return content

@@ -1,7 +1,7 @@
 """Measures tiered storage with SeaweedFS on loopback, each figure beside its baseline. The client is `klamm bench`, with records of 1 KB.
 
 produce   throughput and CPU of one node with and without tiering, at full speed and at a rate that uploads sustain
-read      one consumer of a remote backlog, and a parallel download of the same objects, with 50 ms added to each request
+read      one consumer of a remote backlog, and parallel downloads of its objects, whole and in ranges, with 50 ms added to each request
 memory    a node's peak memory while it uploads and serves a backlog, and with a million remote segments
 replica   the time to add a replica to a partition, and to one with ten times as much in the bucket
 """
@@ -33,6 +33,8 @@ from tiered_cluster import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED, TieredClust
 
 MB, RECORD_BYTES = 10**6, 1000
 DELAY_SECONDS, DOWNLOADS, PROXY_PORT = 0.05, 16, 170
+# What a node reads ahead with one request.
+RANGE_BYTES = 4 << 20
 REMOTE_ONLY = TIERED | {"local.retention.bytes": 0}
 # Shorter than the defaults, so that the last records of a load do not wait for minutes.
 INTERVALS = {"remote.log.upload.interval.ms": 1000, "remote.log.manager.task.interval.ms": 1000, "log.segment.delete.delay.ms": 0}
@@ -120,28 +122,46 @@ class Benchmarks:
 
     def read(self) -> None:
         port = self.args.port + PROXY_PORT
+        sizes: dict[str, int] = {}
+        speeds: dict[str, list[float]] = defaultdict(list)
+        store_cpu: dict[str, list[float]] = defaultdict(list)
 
-        def download(keys: list[str]) -> int:
+        def download(requests: list[tuple[str, range | None]]) -> None:
             with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
-                return sum(len(seaweed.send(connection, "GET", key)) for key in keys)
+                for key, span in requests:
+                    size = len(seaweed.send(connection, "GET", key, span=span))
+                    sizes.setdefault(key, size)
+
+        def download_all(name: str, requests: list[tuple[str, range | None]]) -> None:
+            start, cpu = time.monotonic(), cpu_seconds(self.store.process)
+            with ThreadPoolExecutor(DOWNLOADS) as pool:
+                list(pool.map(download, [requests[first::DOWNLOADS] for first in range(DOWNLOADS)]))
+            record(name, sum(sizes.values()) / MB / (time.monotonic() - start), cpu)
+
+        def record(name: str, speed: float, cpu_before: float) -> None:
+            speeds[name].append(speed)
+            store_cpu[name].append((cpu_seconds(self.store.process) - cpu_before) / self.megabytes * 1000)
 
         with delaying(port, self.store.port, DELAY_SECONDS), self.cluster("read", store_port=port) as cluster:
-            cluster.create("backlog", [[1]], REMOTE_ONLY)
-            produce(cluster, "backlog", self.megabytes)
+            for topic, config in (("local", {}), ("backlog", REMOTE_ONLY)):
+                cluster.create(topic, [[1]], config)
+                produce(cluster, topic, self.megabytes)
             cluster.wait_uploaded("backlog", EARLIEST_LOCAL)
             keys = [key for key in self.store.objects("read/") if "/segments/" in key]
-            plain, consumed = [], []
             for _ in self.rounds:
-                start = time.monotonic()
-                with ThreadPoolExecutor(DOWNLOADS) as pool:
-                    size = sum(pool.map(download, [keys[first::DOWNLOADS] for first in range(DOWNLOADS)]))
-                plain.append(size / MB / (time.monotonic() - start))
+                download_all("objects", [(key, None) for key in keys])
+                download_all("ranges", [(key, range(at, at + RANGE_BYTES)) for key in keys for at in range(0, sizes[key], RANGE_BYTES)])
                 # A restart empties the cache.
                 cluster.crash()
                 cluster.start_brokers()
                 cluster.offset("backlog", 0, EARLIEST)
-                consumed.append(consume(cluster, "backlog", self.megabytes))
-        show("remote backlog", "MB/s", (f"{DOWNLOADS} parallel downloads", plain), ("one consumer", consumed))
+                cpu = cpu_seconds(self.store.process)
+                record("one consumer", consume(cluster, "backlog", self.megabytes), cpu)
+                speeds["local"].append(consume(cluster, "local", self.megabytes))
+        for baseline in ("objects", "ranges"):
+            for name, unit, values in (("remote backlog", "MB/s", speeds), ("the store's CPU", "ms per MB", store_cpu)):
+                show(name, unit, (f"{DOWNLOADS} downloads of {baseline}", values[baseline]), ("one consumer", values["one consumer"]))
+        show("one consumer", "MB/s", ("local", speeds["local"]), ("remote", speeds["one consumer"]))
 
     def memory(self) -> None:
         peaks = {}
