@@ -8,6 +8,7 @@ use crate::run::damage::Trial;
 use klamm_core::collections::{SharedSort as _, SortedMap};
 use klamm_core::probe::Mutation;
 use std::process::ExitCode;
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 
 /// Trials begin so many seeds apart.
 const APART: u64 = 1_000_000;
@@ -50,6 +51,20 @@ struct Found {
     rule: String,
 }
 
+#[derive(Clone, Copy)]
+struct Wanted {
+    mutant: Mutation,
+    skipped: u64,
+}
+
+impl Wanted {
+    fn parse(text: &str) -> Result<Self, String> {
+        let (name, skipped) = text.split_once('@').unwrap_or((text, "0"));
+        let skipped: u32 = skipped.parse().map_err(|_| "expected a number of seeds after `@`")?;
+        Ok(Self { mutant: super::mutant(name)?, skipped: skipped.into() })
+    }
+}
+
 /// How the mutants are searched for.
 #[derive(clap::Args)]
 pub(super) struct Search {
@@ -59,9 +74,9 @@ pub(super) struct Search {
     /// Number of trials per mutant, each starting from a different seed.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     trials: u64,
-    /// Test only these mutants (comma-separated).
-    #[arg(long, value_parser = super::mutant, value_delimiter = ',')]
-    only: Vec<Mutation>,
+    /// Test only these mutants (comma-separated). NAME@N skips the first N seeds of its search.
+    #[arg(long, value_parser = Wanted::parse, value_delimiter = ',')]
+    only: Vec<Wanted>,
     /// Use the general profile instead of the profile that targets each mutant.
     #[arg(long)]
     full: bool,
@@ -72,18 +87,13 @@ pub(super) struct Search {
 
 pub(super) fn mutants(search: &Search) -> ExitCode {
     let Search { seeds, trials, .. } = search;
-    let all: Vec<Mutation> = Mutation::ALL.iter().copied().filter(|mutant| !NEED_EXTREME_REQUESTS.contains(mutant)).collect();
+    let all = Mutation::ALL.iter().filter(|mutant| !NEED_EXTREME_REQUESTS.contains(mutant));
+    let all: Vec<Wanted> = all.map(|&mutant| Wanted { mutant, skipped: 0 }).collect();
     let chosen = if search.only.is_empty() { &all } else { &search.only };
     let (mut missed, mut took) = (0, Vec::new());
     println!("{:26} nodes {:11}   found  seeds: median   95th  virtual s: median   95th  violation", "mutant", "profile");
-    for mutant in chosen {
-        let how = search.how(*mutant);
-        let in_matrix = IN_THE_MATRIX.iter().find(|(it, _)| it == mutant && !search.full);
-        let find = |trial| match in_matrix {
-            Some((_, name)) => try_matrix(*mutant, name, trial * APART, *seeds),
-            None => try_once(how, trial * APART, *seeds, search.jobs),
-        };
-        let found: Vec<Found> = (0..*trials).filter_map(find).collect();
+    search.find_all(chosen, |mutant, found| {
+        let (how, in_matrix) = (search.how(mutant), search.matrix_trials(mutant));
         missed += usize::from((found.len() as u64) < *trials);
         took.extend(found.iter().map(|found| found.seeds));
         let spread = |of: fn(&Found) -> u64| {
@@ -94,7 +104,7 @@ pub(super) fn mutants(search: &Search) -> ExitCode {
         let profile = if in_matrix.is_some() { "damage".to_owned() } else { word(&how.profile) };
         let (name, seeds, seconds) = (mutant.name(), spread(|found| found.seeds), spread(|found| found.virtual_s));
         println!("{name:26} {:>5} {profile:11} {:>3} / {trials} {seeds:>21} {seconds:>25}  {}", how.nodes, found.len(), causes(&found));
-    }
+    });
     let is_silent = !search.only.is_empty() || is_silent(SILENT_FOR * quantile(took, 50).unwrap_or(1), search.jobs);
     println!("{} of {} mutants found in each of {trials} trials of {seeds} seeds", chosen.len() - missed, chosen.len());
     ExitCode::from(u8::from(missed > 0 || !is_silent))
@@ -110,6 +120,39 @@ fn is_silent(seeds: u64, jobs: Option<usize>) -> bool {
 }
 
 impl Search {
+    /// Searches for several mutants side by side, since most take only one seed. Reports them in order.
+    fn find_all(&self, mutants: &[Wanted], mut report: impl FnMut(Mutation, Vec<Found>)) {
+        let jobs = self.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1);
+        let workers = jobs.min(mutants.len());
+        let (senders, receivers): (Vec<_>, Vec<_>) = mutants.iter().map(|_| mpsc::channel()).unzip();
+        let (queue, controls) = (Mutex::new(mutants.iter().zip(senders)), Controls::default());
+        let next = || queue.lock().expect("nothing panics holding it").next();
+        std::thread::scope(|scope| {
+            for _ in 0..workers {
+                scope.spawn(|| {
+                    while let Some((wanted, sender)) = next() {
+                        sender.send(self.find(*wanted, jobs / workers, &controls)).ok();
+                    }
+                });
+            }
+            for (wanted, receiver) in mutants.iter().zip(receivers) {
+                report(wanted.mutant, receiver.recv().unwrap_or_default());
+            }
+        });
+    }
+
+    fn find(&self, Wanted { mutant, skipped }: Wanted, jobs: usize, controls: &Controls) -> Vec<Found> {
+        let find = |trial| match self.matrix_trials(mutant) {
+            Some(name) => try_matrix(mutant, name, trial * APART + skipped, self.seeds),
+            None => try_once(self.how(mutant), trial * APART + skipped, self.seeds, jobs, controls),
+        };
+        (0..self.trials).filter_map(find).collect()
+    }
+
+    fn matrix_trials(&self, mutant: Mutation) -> Option<&'static str> {
+        IN_THE_MATRIX.iter().find(|(it, _)| *it == mutant && !self.full).map(|(_, name)| *name)
+    }
+
     fn how(&self, mutant: Mutation) -> How {
         let profile = if self.full { Profile::General } else { profile_of(mutant) };
         let tier = if IN_THE_DRIVER.contains(&mutant) { Tier::Madsim } else { Tier::Mesh };
@@ -159,7 +202,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::RemoteStartReset | M::LocalDeletedUntracked | M::RemoteDivergenceIgnored | M::RemoteSegmentsOverlap => Profile::Tiering,
         M::IdleTailNotUploaded | M::RemoteExceedsLimit | M::RemoteAbortsFromLocal | M::CommitNotRetried => Profile::Tiering,
         M::FailedCommitTrusted | M::UploadPastLso | M::RemoteChecksumIgnored | M::OrphanCheckTakesUploads => Profile::Tiering,
-        M::OrphansStay | M::DeletedTopicStays => Profile::Tiering,
+        M::OrphansStay | M::DeletedTopicStays | M::UploadAwaitedForever | M::RemoteSearchBlocks => Profile::Tiering,
         M::GrantedAhead | M::GrownAhead | M::ElrOutlivesMinimum => Profile::Metadata,
         _ => Profile::General,
     }
@@ -194,18 +237,18 @@ fn nodes_of(mutant: Mutation) -> u32 {
     }
 }
 
-fn try_once(how: How, first: u64, seeds: u64, jobs: Option<usize>) -> Option<Found> {
+fn try_once(how: How, first: u64, seeds: u64, jobs: usize, controls: &Controls) -> Option<Found> {
     let (mut times, mut from) = (SortedMap::new(), first);
     loop {
         let mut broken = SortedMap::new();
-        run_all(from..first.saturating_add(seeds), how, jobs, |number, ran| {
+        run_all(from..first.saturating_add(seeds), how, Some(jobs), |number, ran| {
             times.insert(number, ran.outcome.as_ref().map_or(0, |outcome| outcome.virtual_ns));
             broken.extend(ran.broken_rule().map(|rule| (number, rule)));
             broken.is_empty()
         });
         // What ran beside the first one does not count: so the same comes out on any number of cores.
         let (number, rule) = broken.pop_first()?;
-        if is_clean_without(number, how) {
+        if controls.is_clean(number, how) {
             let virtual_s = times.range(..=number).map(|(_, ns)| ns).sum::<u64>() / 1_000_000_000;
             return Some(Found { seeds: number - first + 1, virtual_s, rule });
         }
@@ -229,12 +272,21 @@ fn try_matrix(mutant: Mutation, name: &str, first: u64, seeds: u64) -> Option<Fo
     None
 }
 
-/// A seed that fails anyway has not found the mutant, but something else.
-fn is_clean_without(number: u64, how: How) -> bool {
-    let job = Job::of_seed(number, How { mutant: None, ..how });
-    let broken = job.run_apart().broken_rule();
-    broken.iter().for_each(|rule| eprintln!("`{}` also fails without a mutant: {rule}", job.replay));
-    broken.is_none()
+/// The verdicts of runs without a mutant, by their command lines. Many mutants are found by the same seed.
+#[derive(Default)]
+struct Controls(Mutex<SortedMap<String, Arc<OnceLock<bool>>>>);
+
+impl Controls {
+    /// A seed that fails anyway has not found the mutant, but something else.
+    fn is_clean(&self, number: u64, how: How) -> bool {
+        let job = Job::of_seed(number, How { mutant: None, ..how });
+        let verdict = Arc::clone(self.0.lock().expect("nothing panics holding it").entry(job.replay.clone()).or_default());
+        *verdict.get_or_init(|| {
+            let broken = job.run_apart().broken_rule();
+            broken.iter().for_each(|rule| eprintln!("`{}` also fails without a mutant: {rule}", job.replay));
+            broken.is_none()
+        })
+    }
 }
 
 /// The value below which so many of a hundred lie.

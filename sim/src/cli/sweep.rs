@@ -8,8 +8,8 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, mpsc};
 
 /// A journal is written after so many seeds.
 const KEPT_EVERY: usize = 20;
@@ -39,27 +39,21 @@ pub(super) struct Sweep {
 }
 
 /// Runs the seeds on `jobs` threads, telling each outcome as it comes; `tell` answers whether to go on.
-pub(super) fn run_all(seeds: impl Iterator<Item = u64> + Send, how: How, jobs: Option<usize>, mut tell: impl FnMut(u64, &Ran) -> bool) {
+pub(super) fn run_all(seeds: impl Iterator<Item = u64> + Send, how: How, jobs: Option<usize>, tell: impl FnMut(u64, &Ran) -> bool + Send) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let (next, stop) = (Mutex::new(seeds), AtomicBool::new(false));
-    let (tx, rx) = mpsc::sync_channel(64);
+    let (seeds, tell, stop) = (Mutex::new(seeds), Mutex::new(tell), AtomicBool::new(false));
+    let next = || seeds.lock().expect("nothing panics holding it").next();
     std::thread::scope(|scope| {
         for _ in 0..jobs.unwrap_or(cores).max(1) {
-            let (tx, next, stop) = (tx.clone(), &next, &stop);
-            scope.spawn(move || {
-                while !stop.load(Ordering::Relaxed) {
-                    let Some(seed) = next.lock().expect("nothing panics holding it").next() else { return };
-                    if tx.send((seed, Job::of_seed(seed, how).run_apart())).is_err() {
-                        return;
+            scope.spawn(|| {
+                while let Some(seed) = (!stop.load(Ordering::Relaxed)).then(next).flatten() {
+                    let ran = Job::of_seed(seed, how).run_apart();
+                    // Before this thread takes another seed, which would be run for nothing.
+                    if !tell.lock().expect("nothing panics holding it")(seed, &ran) {
+                        stop.store(true, Ordering::Relaxed);
                     }
                 }
             });
-        }
-        drop(tx);
-        for (seed, ran) in rx {
-            if !tell(seed, &ran) {
-                stop.store(true, Ordering::Relaxed);
-            }
         }
     });
 }

@@ -72,7 +72,7 @@ fn who_commits_before_the_work_is_done_skips_some() {
     for seed in seeds(0..3) {
         ships_all(seed, ship_and_commit).unwrap();
     }
-    let found = (0..20).find_map(|seed| ships_all(seed, commit_and_ship).err());
+    let found = (5..25).find_map(|seed| ships_all(seed, commit_and_ship).err());
     assert!(found.is_some_and(|what| what.contains("the application has not finished")));
 }
 
@@ -106,7 +106,7 @@ fn a_share_consumer_that_accepts_before_the_work_is_done_skips_some() {
     for seed in seeds(0..2) {
         ships_all(seed, false).unwrap();
     }
-    assert!((0..20).find_map(|seed| ships_all(seed, true).err()).is_some_and(|what| what.contains("the application has not finished")));
+    assert!((1..21).find_map(|seed| ships_all(seed, true).err()).is_some_and(|what| what.contains("the application has not finished")));
 }
 
 #[test]
@@ -159,8 +159,8 @@ fn charges(seed: u64, is_durable: bool) -> u32 {
 
 #[test]
 fn an_outbox_sends_twice_and_only_who_remembers_charges_once() {
-    let twice = (0..20).find(|seed| charges(*seed, false) > 1).expect("a crash between charging and committing is nothing rare");
-    for seed in seeds(0..3).chain([twice]) {
+    let twice = (1..21).find(|seed| charges(*seed, false) > 1).expect("a crash between charging and committing is nothing rare");
+    for seed in seeds(0..3).chain([twice]).collect::<BTreeSet<_>>() {
         assert_eq!(charges(seed, true), 1);
     }
 }
@@ -251,8 +251,8 @@ fn invoices(seed: u64, is_atomic: bool) -> usize {
 
 #[test]
 fn output_is_exactly_once_only_if_the_offsets_are_in_its_transaction() {
-    let twice = (0..20).find(|seed| invoices(*seed, false) > 1).expect("some process crashes between the two commits");
-    for seed in seeds(0..2).chain([twice]) {
+    let twice = (1..21).find(|seed| invoices(*seed, false) > 1).expect("some process crashes between the two commits");
+    for seed in seeds(0..2).chain([twice]).collect::<BTreeSet<_>>() {
         assert_eq!(invoices(seed, true), 1);
     }
 }

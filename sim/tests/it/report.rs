@@ -1,5 +1,6 @@
 //! The report of a run: it changes nothing of the run, and holds what was found and how to run it again. How it looks, `.ci/browser` sees.
 
+use crate::nested;
 use klamm_sim::chance::Chance;
 use klamm_sim::outcome::Outcome;
 use klamm_sim::plan::current::Plan;
@@ -24,19 +25,16 @@ fn told(outcome: &Outcome, violations: Vec<String>) -> Told {
     }
 }
 
-/// Runs a seed on three nodes in a thread of its own, as every run wants it, once as ever and once recorded; and what the report says if that was found.
-fn recorded(seed: u64, violations: &[&str]) -> (Outcome, Outcome, Sheet) {
+/// Records a seed on three nodes, in a thread of its own as every run needs, and reports it as if it had these violations.
+fn recorded(seed: u64, violations: &[&str]) -> (Outcome, Sheet) {
     let violations = violations.iter().map(|&violation| violation.to_owned()).collect();
-    let plain = std::thread::spawn(move || Plan::general(seed).on(3).run());
     let recorded = std::thread::spawn(move || {
         let recorder = Recorder::on();
         let outcome = run::run_plan(Plan::general(seed).on(3), &Chance::of_seed(seed), &recorder);
         let sheet = recorder.sheet(told(&outcome, violations));
         (outcome, sheet)
     });
-    let plain = plain.join().expect("a clean seed");
-    let (outcome, sheet) = recorded.join().expect("the same seed");
-    (plain, outcome, sheet)
+    recorded.join().expect("a clean seed")
 }
 
 /// The data of a page, out of the one element that holds it.
@@ -48,8 +46,14 @@ fn data(page: &str) -> Value {
 
 #[test]
 fn a_report_changes_nothing_and_shows_what_was_found() {
-    let (plain, recorded, sheet) = recorded(1, &[FOUND]);
-    assert_eq!((plain.trace, plain.events), (recorded.trace, recorded.events), "who keeps what happens changes nothing");
+    let (recorded, sheet) = recorded(1, &[FOUND]);
+    let (plain, _) = nested::sim(&nested::build(), &["run", "--nodes", "3", "--seed", "1"]);
+    let same = format!("trace {:016x} events {} ", recorded.trace, recorded.events);
+    assert!(
+        plain.contains(&same),
+        "{same}when recorded, but otherwise
+{plain}"
+    );
 
     let page = report::page(&sheet);
     assert!(page.starts_with("<!doctype html>") && page.trim_end().ends_with("</html>"));
@@ -84,7 +88,7 @@ fn a_report_changes_nothing_and_shows_what_was_found() {
 
 #[test]
 fn where_something_takes_too_long_the_story_tells_who_stood_and_who_won() {
-    let (_, _, sheet) = recorded(2, &["liveness: __cluster_metadata-0 is not served"]);
+    let (_, sheet) = recorded(2, &["liveness: __cluster_metadata-0 is not served"]);
     let data = data(&report::page(&sheet));
     let of_quorum = data["story"].as_array().expect("a list").iter().filter(|line| line[2] == "quorum");
     let told: Vec<&str> = of_quorum.filter_map(|line| line[3].as_str()).collect();

@@ -462,10 +462,10 @@ mod mutants {
     const SEEDS: u64 = 3000;
 
     /// In how many seeds the mutant shows; a panic counts, for the fold trusts nothing.
-    fn found(mutant: Mutation) -> Option<u64> {
+    fn found(mutant: Mutation, first: u64) -> Option<u64> {
         let hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(|_| {}));
-        let seed = (0..SEEDS).find(|seed| {
+        let seed = (first..SEEDS).chain(0..first).find(|seed| {
             let mut rng = rng::stream(*seed, "safety");
             let words: Vec<u32> = (0..400).map(|_| rng.random()).collect();
             activate(Some(mutant));
@@ -479,15 +479,16 @@ mod mutants {
 
     #[test]
     fn each_mutant_is_found() {
+        // Each with the seed that found it last time, which is tried first.
         let all = [
-            Mutation::AlterpartNoEpoch,
-            Mutation::IsrStaleBroker,
-            Mutation::LastReplicaStanding,
-            Mutation::UncleanKeepsIsr,
-            Mutation::FencedInIsr,
-            Mutation::PreferredNotInIsr,
+            (Mutation::AlterpartNoEpoch, 668),
+            (Mutation::IsrStaleBroker, 163),
+            (Mutation::LastReplicaStanding, 0),
+            (Mutation::UncleanKeepsIsr, 3),
+            (Mutation::FencedInIsr, 4),
+            (Mutation::PreferredNotInIsr, 0),
         ];
-        let first: Vec<(&str, Option<u64>)> = all.into_iter().map(|mutant| (mutant.name(), found(mutant))).collect();
+        let first: Vec<(&str, Option<u64>)> = all.into_iter().map(|(mutant, seed)| (mutant.name(), found(mutant, seed))).collect();
         println!("first seeds: {first:?}");
         assert!(first.iter().all(|(_, seed)| seed.is_some()), "unseen within {SEEDS} seeds: {first:?}");
     }

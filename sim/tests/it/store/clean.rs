@@ -190,7 +190,7 @@ impl World {
     }
 
     fn batch(&mut self) -> Batch {
-        let codec = if self.rng.random_bool(0.5) { Compression::Lz4 } else { Compression::None };
+        let codec = if self.rng.random_bool(0.5) { Compression::Snappy } else { Compression::None };
         let mut builder = BatchBuilder::new(codec, None);
         let records = self.rng.random_range(1..5);
         for record in 0..records {
