@@ -9,6 +9,7 @@ use crate::store::repair::{Damage, Directory};
 use crate::store::takeover::CLEANER_FILE;
 use clap::Args;
 use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::id::BrokerId;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -79,7 +80,7 @@ impl Repair {
         for (path, logs, dir) in &dirs {
             for folder in logs.iter().filter(|folder| self.apply.is_empty() || self.apply.contains(folder)) {
                 checked += 1;
-                match self.repair_log(path, dir, folder).await {
+                match self.repair_log(path, dir, folder, (!has_peers).then_some(config.node)).await {
                     Ok(true) => {}
                     Ok(false) => problems.push(format!(
                         "{folder} is corrupt; if its disk is mounted and no other replica has a good copy, add `--apply {folder}`"
@@ -92,8 +93,8 @@ impl Repair {
         if problems.is_empty() { Ok(()) } else { Err(problems) }
     }
 
-    /// Returns whether the log is usable now.
-    async fn repair_log(&self, path: &Path, dir: &Directory<Disk>, folder: &str) -> io::Result<bool> {
+    /// Returns whether the log is usable now. `alone` is the node's id, unless its settings name another controller.
+    async fn repair_log(&self, path: &Path, dir: &Directory<Disk>, folder: &str, alone: Option<BrokerId>) -> io::Result<bool> {
         let Some(damage) = dir.check(folder).await? else {
             if !self.apply.is_empty() {
                 dir.reset_derived_files(folder).await?;
@@ -104,6 +105,15 @@ impl Repair {
         describe(dir, folder, &damage).await?;
         if self.apply.is_empty() {
             return Ok(false);
+        }
+        if folder == METADATA_FOLDER {
+            let is_raised = if let Some(me) = alone { dir.raise_counters(&damage, me).await? } else { false };
+            if !is_raised && dir.drops_metadata(&damage).await? {
+                eprintln!(
+                    "warning: {folder}: in a cluster of several nodes, leader epochs go back with the metadata. Records written to existing \
+                     topics may later count as corrupt; copy those topics to new ones before producers resume"
+                );
+            }
         }
         for kept in dir.repair(&damage).await? {
             println!("{folder}: kept the original bytes in {}", path.join(kept).display());

@@ -1,5 +1,6 @@
 //! Offline repair of corrupt logs, for when no other replica has a good copy. Intact batches keep their offsets; corrupt segments are kept aside.
 
+mod counters;
 mod interrupted;
 
 use super::format::bound::{Bound, CleanedSize};
@@ -256,12 +257,7 @@ impl<F: Fs> Directory<F> {
         let (fs, folder) = (&self.fs, METADATA_FOLDER);
         let offsets = self.usable_metadata(damage).await?;
         let bases: Vec<Offset> = self.inventory(folder).await?.logs.into_keys().collect();
-        let mut batches = Vec::new();
-        for base in &bases {
-            batches.extend(self.intact(folder, *base..damage.offsets.end, LeaderEpoch(0)).await?);
-        }
-        batches.retain(|batch| offsets.contains(&batch.header().base_offset));
-        let new = self.stage(folder, &batches).await?;
+        let new = self.stage(folder, &self.metadata_batches(&bases, damage, &offsets).await?).await?;
         let mut kept = Vec::new();
         for base in bases {
             kept.push(set_aside(fs, folder, base).await?);
@@ -272,6 +268,15 @@ impl<F: Fs> Directory<F> {
         self.bounds.update(folder, |bound| *bound = Bound::empty(topic, offsets.start)).await?;
         self.bounds.flush().await?;
         Ok(kept)
+    }
+
+    async fn metadata_batches(&self, bases: &[Offset], damage: &Damage, offsets: &Range<Offset>) -> io::Result<Vec<Batch>> {
+        let mut batches = Vec::new();
+        for base in bases {
+            batches.extend(self.intact(METADATA_FOLDER, *base..damage.offsets.end, LeaderEpoch(0)).await?);
+        }
+        batches.retain(|batch| offsets.contains(&batch.header().base_offset));
+        Ok(batches)
     }
 
     /// The offsets of the metadata log that a repair keeps. Changes after them are lost, even where their batches are intact.

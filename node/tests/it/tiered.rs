@@ -64,13 +64,13 @@ impl Tiered {
     }
 
     fn crash_and_restart(&mut self) {
-        self.while_stopped(|| {});
+        self.while_stopped(Signal::KILL, |_| {});
     }
 
-    fn while_stopped(&mut self, change: impl FnOnce()) {
-        self.node.signal(Signal::KILL);
+    fn while_stopped(&mut self, signal: Signal, change: impl FnOnce(&Site)) {
+        self.node.signal(signal);
         self.node.wait();
-        change();
+        change(&self.site);
         self.node = self.site.serve();
         self.address = self.node.address();
     }

@@ -5,8 +5,8 @@ use crate::node::ask;
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use klamm_core::wire::{Request, Response};
+use rustix::process::Signal;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// The only entry of a folder, besides the bucket's marker.
 fn only_folder(dir: &Path) -> PathBuf {
@@ -37,23 +37,44 @@ fn a_topic_that_was_tiered_later_uploads_nothing_to_a_wrong_bucket() {
 }
 
 #[test]
-fn the_objects_of_a_topic_that_the_metadata_has_lost_are_kept() {
+fn a_metadata_repair_keeps_the_objects_of_dropped_topics_and_the_other_topics_work() {
     let mut tiered = Tiered::start("tiered-rollback");
-    let [data, backup] = ["data", "backup"].map(|name| tiered.site.path(name));
-    tiered.while_stopped(|| assert!(Command::new("cp").arg("-a").args([&data, &backup]).status().unwrap().success()));
+    tiered.run("topic create plain -P 1").unwrap();
     tiered.run("topic create lost -P 1 -c remote.storage.enable=true").unwrap();
     tiered.feed("produce lost", "record\n").unwrap();
     tiered.until("it is uploaded", || tiered.objects("/segments/") == 1);
-    tiered.while_stopped(|| std::fs::remove_dir_all(&data).and_then(|()| std::fs::rename(&backup, &data)).unwrap());
+    // Each restart raises the leader epochs.
+    for round in 0..2 {
+        tiered.crash_and_restart();
+        tiered.produce(round..round + 1);
+        tiered.feed("produce plain", "before\n").unwrap();
+    }
+    tiered.await_only_remote(2);
+    tiered.while_stopped(Signal::TERM, |site| {
+        let segment = "data/__cluster_metadata-0/00000000000000000000.log";
+        let mut bytes = std::fs::read(site.path(segment)).unwrap();
+        let at = bytes.windows(4).position(|name| name == b"lost").unwrap();
+        bytes[at] ^= 1;
+        site.write(segment, bytes);
+        site.run(site.command("repair").args(["--apply", "__cluster_metadata-0"])).unwrap();
+    });
+
+    tiered.produce(2..4);
+    tiered.feed("produce plain", "after\n").unwrap();
+    tiered.await_only_remote(4);
+    tiered.crash_and_restart();
+    tiered.assert_reads("--from-beginning", 0..4);
+    assert_eq!(tiered.run("consume plain --from-beginning -e -f %v").unwrap(), "before\nbefore\nafter\n");
 
     // It gets the number that the lost topic had.
     tiered.run("topic create next -P 1 -c remote.storage.enable=true").unwrap();
-    tiered.feed("produce next", "record\n").unwrap();
-    tiered.until("it is uploaded", || tiered.objects("/segments/") == 2);
+    let topics = only_folder(&tiered.site.path("bucket")).join("topics");
+    let folders = || std::fs::read_dir(&topics).unwrap().count();
+    tiered.until("it has its folder", || folders() == 3);
     for topic in ["next", "t"] {
         tiered.run(&format!("topic delete {topic}")).unwrap();
     }
-    tiered.until("the folders of both are deleted", || tiered.objects("/topics/1-") == 0 && tiered.objects("/segments/") < 2);
+    tiered.until("the folders of both are deleted", || folders() <= 1);
     assert_eq!(tiered.objects("/segments/"), 1);
 }
 
