@@ -6,8 +6,8 @@
 //!   6  Broker, view, metrics                      routes inputs (`inputs`), requests (`requests`) and events (`events`)
 //!   5  api                                        connections, admission, request handlers
 //!   4  coordination, controller, lifecycle,       group, transaction and share coordinators; active controller; registration and shutdown;
-//!      dir_health                                 stalled, slow and full log directories
-//!   3  metadata, fetcher, alter_partition, maintenance, tiering
+//!      dir_health, tiering                        stalled, slow and full log directories; uploads to the bucket
+//!   3  metadata, fetcher, alter_partition, maintenance
 //!   2  replica                                    roles, appends, high watermarks, the storage lifecycle of each replica
 //!   1  storage                                    log directories, checkpoints, folder names
 //!   0  context, config, io, effect, log_ends,     time, randomness, the outbox

@@ -16,7 +16,7 @@ pub const ID: &str = "klamm.remote.id";
 /// A hidden topic config: its [`Origin`]. A request that creates a topic may set it to [`Origin::Restored`].
 pub const ORIGIN: &str = "klamm.remote.origin";
 
-/// Followed by a series, a hidden cluster default: the last number of that series, once another controller has taken over.
+/// The prefix of a hidden cluster default for each closed series. Its value is the last number issued in that series.
 const CLOSED: &str = "klamm.remote.closed.";
 
 /// Kafka's message, for a cluster without a bucket.

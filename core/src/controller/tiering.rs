@@ -46,7 +46,7 @@ impl Image {
         RemoteTopicId::of(self.properties(&Resource::all_brokers()))
     }
 
-    /// Whether this metadata log has issued the folder. A repair may have dropped the topics of others, whose objects must stay.
+    /// Whether this metadata log has issued the folder. Any other may belong to a topic that a repair has dropped, so its objects must stay.
     pub(crate) fn has_issued(&self, id: RemoteTopicId) -> bool {
         let newest = self.last_remote_id().filter(|last| last.series == id.series).map(|last| last.number);
         newest.or_else(|| self.closed_at(id)).is_some_and(|last| id.number <= last)

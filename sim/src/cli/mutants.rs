@@ -80,7 +80,7 @@ pub(super) struct Search {
     /// Use the general profile instead of the profile that targets each mutant.
     #[arg(long)]
     full: bool,
-    /// Number of seeds to run in parallel [default: number of cores].
+    /// Number of seeds to run in parallel, divided among the mutants [default: number of cores].
     #[arg(long)]
     jobs: Option<usize>,
 }
@@ -125,13 +125,14 @@ impl Search {
         let jobs = self.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1);
         let workers = jobs.min(mutants.len());
         let (senders, receivers): (Vec<_>, Vec<_>) = mutants.iter().map(|_| mpsc::channel()).unzip();
-        let (queue, controls) = (Mutex::new(mutants.iter().zip(senders)), Controls::default());
-        let next = || queue.lock().expect("nothing panics holding it").next();
+        let (queue, controls) = (Arc::new(Mutex::new(mutants.iter().zip(senders))), &Controls::default());
         std::thread::scope(|scope| {
-            for _ in 0..workers {
-                scope.spawn(|| {
+            // Only the workers hold the senders, so the reports end even if all of them panic.
+            for queue in std::iter::repeat_n(queue, workers) {
+                scope.spawn(move || {
+                    let next = || queue.lock().expect("nothing panics holding it").next();
                     while let Some((wanted, sender)) = next() {
-                        sender.send(self.find(*wanted, jobs / workers, &controls)).ok();
+                        sender.send(self.find(*wanted, jobs / workers, controls)).ok();
                     }
                 });
             }

@@ -100,8 +100,8 @@ const BROKER_LAYERS: [&[&str]; 8] = [
     &["context"],
     &["storage"],
     &["replica"],
-    &["metadata", "fetcher", "alter_partition", "maintenance", "tiering"],
-    &["coordination", "controller", "lifecycle", "dir_health"],
+    &["metadata", "fetcher", "alter_partition", "maintenance"],
+    &["coordination", "controller", "lifecycle", "dir_health", "tiering"],
     &["api"],
 ];
 

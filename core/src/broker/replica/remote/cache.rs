@@ -29,7 +29,7 @@ const LONG_HOLD: Duration = Duration::from_secs(30);
 /// The pause of a partition whose download has failed.
 const RETRY: Duration = Duration::from_millis(300);
 /// Blocks to read ahead of a client that has read one block, and of one that keeps reading.
-const AHEAD: [u64; 2] = [2, 32];
+const AHEAD: [u64; 2] = [2, 24];
 /// Blocks that one request reads ahead. Stores charge for each request, in money and in CPU time.
 const RUN: u64 = 4;
 /// Each entry counts as at least this fraction of the cache. As many more may wait for room.
@@ -293,7 +293,7 @@ impl BlockCache {
         start_of: impl Fn(PartitionId) -> Offset,
     ) -> Option<PartitionId> {
         let mut contents = outcome.map(|reply| reply.into_ranges().into_iter());
-        let mut filled = None;
+        let (mut filled, mut error) = (None, None);
         for (key, charge) in self.downloads.take(ticket)? {
             let content = contents.as_mut().map(|all| all.next().unwrap_or_default()).map_err(|fault| fault.to_string());
             let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.state == State::Downloading(ticket)) else {
@@ -308,12 +308,15 @@ impl BlockCache {
             };
             // Retention may have deleted it meanwhile.
             if entry.end > start_of(key.id) {
-                probe!("a download from the bucket fails");
-                cx.report_bucket_error(&format!("cannot read offsets {} to {} from {}: {why}", key.base, entry.end, entry.object));
+                error.get_or_insert_with(|| format!("cannot read offsets {} to {} from {}: {why}", key.base, entry.end, entry.object));
             }
             self.entries.remove(&key);
             self.used -= charge;
             self.paused.entry(key.id).or_insert(cx.now().after(RETRY));
+        }
+        if let Some(error) = error {
+            probe!("a download from the bucket fails");
+            cx.report_bucket_error(&error);
         }
         filled
     }
