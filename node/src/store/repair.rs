@@ -1,5 +1,6 @@
 //! Offline repair of corrupt logs, for when no other replica has a good copy. Intact batches keep their offsets; corrupt segments are kept aside.
 
+#[cfg(feature = "http")]
 mod counters;
 mod interrupted;
 
