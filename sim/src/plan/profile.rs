@@ -78,14 +78,14 @@ impl Profile {
         if self == Self::General {
             return number;
         }
-        let block = if self.is_combined() { OF_COMBINED } else { OF };
+        let block = if matches!(self, Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages | Self::TieredRetention) {
+            OF_COMBINED
+        } else {
+            OF
+        };
         let first = number.saturating_mul(block);
         let of_all = (first..first.saturating_add(block)).rev();
         of_all.max_by_key(|seed| self.weight(&Plan::general(*seed).on(nodes))).expect("there are some")
-    }
-
-    fn is_combined(self) -> bool {
-        matches!(self, Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages | Self::TieredRetention)
     }
 
     /// How much of it there is in a plan.
@@ -246,13 +246,11 @@ mod tests {
     #[test]
     fn a_profile_takes_seeds_that_have_more_of_its_matter_and_none_twice() {
         for profile in Profile::value_variants().iter().filter(|profile| **profile != Profile::General) {
-            let count = if profile.is_combined() { 2 } else { 20 };
-            let taken: Vec<u64> = (0..count).map(|number| profile.seed(number, 3)).collect();
+            let taken: Vec<u64> = (0..20).map(|number| profile.seed(number, 3)).collect();
             assert!(taken.windows(2).all(|pair| pair[0] < pair[1]), "{profile:?}: {taken:?}");
             let weight = |seeds: &[u64]| -> usize { seeds.iter().map(|seed| profile.weight(&Plan::general(*seed).on(3))).sum() };
             let usual: Vec<u64> = (0..20).collect();
-            let (of_taken, of_usual) = (weight(&taken) * usual.len(), weight(&usual) * taken.len());
-            assert!(of_taken > 2 * of_usual, "{profile:?}: {of_taken} and {of_usual}");
+            assert!(weight(&taken) > 2 * weight(&usual), "{profile:?}: {} and {}", weight(&taken), weight(&usual));
         }
     }
 }
