@@ -493,12 +493,18 @@ def check_clients(node: Node, jvm: Jvm, folder: Path) -> int:
         node.create_user(login)
     retry("creating a user", lambda: require(not node.login_error(UNENCRYPTED, TEMPORARY["raw"]), "it is refused"), 5)
     retry("loading the group coordinator", lambda: harness.accepted(node.ask(node.coordinator(PRIVATE), "OffsetFetch", 7, groupId=PRIVATE)))
-    with ThreadPoolExecutor(2 * len(CLIENTS) + 3) as pool:
-        clients = [pool.submit(check_client, client, cases[client], jvm, folder) for client in CLIENTS]
-        others = [pool.submit(delete_connected_user, node, client) for client in CLIENTS]
-        others += [pool.submit(check, node) for check in (check_logins, check_session_expiry, check_refused_renewals)]
-    failures = [failure for future in clients for failure in future.result()]
-    failures += [f"raw requests: {error!r}" for future in others if (error := future.exception())]
+    logins: list[Callable[[Node], None]] = [check_logins]
+    sessions: list[Callable[[Node], None]] = [check_session_expiry, check_refused_renewals]
+    sessions += [partial(delete_connected_user, client=client) for client in CLIENTS]
+    failures = []
+    # Sessions are tested afterwards: a client that waits for the CPU among a hundred others lets its session expire.
+    for is_held, checks in ((False, logins), (True, sessions)):
+        with ThreadPoolExecutor(len(CLIENTS) + len(checks)) as pool:
+            chosen = {client: {case: it for case, it in cases[client].items() if (case.action == "hold") == is_held} for client in CLIENTS}
+            clients = [pool.submit(check_client, client, chosen[client], jvm, folder) for client in CLIENTS]
+            others = [pool.submit(check, node) for check in checks]
+        failures += [failure for future in clients for failure in future.result()]
+        failures += [f"raw requests: {error!r}" for future in others if (error := future.exception())]
     if failures:
         raise CheckError("\n".join((f"{len(failures)} cases", *failures)))
     for topic in (REFUSED, PRIVATE, DESCRIBE_ONLY):
