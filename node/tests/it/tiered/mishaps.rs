@@ -1,6 +1,6 @@
 //! Tiered storage with a wrong or full bucket, with gaps in a log, and with greedy clients.
 
-use super::{EARLIEST, EARLIEST_LOCAL, LAST_TIERED, Tiered, block_on};
+use super::{EARLIEST, EARLIEST_LOCAL, LAST_TIERED, Tiered, block_on, count_files};
 use crate::node::ask;
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
@@ -43,6 +43,9 @@ fn a_metadata_repair_keeps_the_objects_of_dropped_topics_and_the_other_topics_wo
     tiered.run("topic create lost -P 1 -c remote.storage.enable=true").unwrap();
     tiered.feed("produce lost", "record\n").unwrap();
     tiered.until("it is uploaded", || tiered.objects("/segments/") == 1);
+    let topics = only_folder(&tiered.site.path("bucket")).join("topics");
+    let mut all = std::fs::read_dir(&topics).unwrap().map(|entry| entry.unwrap().path());
+    let lost = all.find(|folder| count_files(folder, "/segments/") == 1).unwrap();
     // Each restart raises the leader epochs.
     for round in 0..2 {
         tiered.crash_and_restart();
@@ -50,7 +53,10 @@ fn a_metadata_repair_keeps_the_objects_of_dropped_topics_and_the_other_topics_wo
         tiered.feed("produce plain", "before\n").unwrap();
     }
     tiered.await_only_remote(2);
+    let mut kept = 0;
     tiered.while_stopped(Signal::TERM, |site| {
+        // A crash before the commit leaves a second copy of the segment.
+        kept = count_files(&lost, "/segments/");
         let segment = "data/__cluster_metadata-0/00000000000000000000.log";
         let mut bytes = std::fs::read(site.path(segment)).unwrap();
         let at = bytes.windows(4).position(|name| name == b"lost").unwrap();
@@ -68,14 +74,14 @@ fn a_metadata_repair_keeps_the_objects_of_dropped_topics_and_the_other_topics_wo
 
     // It gets the number that the lost topic had.
     tiered.run("topic create next -P 1 -c remote.storage.enable=true").unwrap();
-    let topics = only_folder(&tiered.site.path("bucket")).join("topics");
     let folders = || std::fs::read_dir(&topics).unwrap().count();
     tiered.until("it has its folder", || folders() == 3);
     for topic in ["next", "t"] {
         tiered.run(&format!("topic delete {topic}")).unwrap();
     }
     tiered.until("the folders of both are deleted", || folders() <= 1);
-    assert_eq!(tiered.objects("/segments/"), 1);
+    assert!(kept > 0);
+    assert_eq!([count_files(&lost, "/segments/"), tiered.objects("/segments/")], [kept; 2]);
 }
 
 #[test]
