@@ -1,7 +1,8 @@
 """Measures tiered storage with SeaweedFS on loopback, each figure beside its baseline. The client is `klamm bench`, with records of 1 KB.
 
 produce   throughput and CPU of one node with and without tiering, at full speed and at a rate that uploads sustain
-read      one consumer of a remote backlog, and parallel downloads of its objects, whole and in ranges, with 50 ms added to each request
+read      one consumer of a remote backlog, and parallel downloads of its objects, with 50 ms added to each request. The
+          downloads are whole, in ranges, and in ranges that are relayed to a second socket (relay.py)
 memory    a node's peak memory while it uploads and serves a backlog, and with a million remote segments
 replica   the time to add a replica to a partition, and to one with ten times as much in the bucket
 """
@@ -17,7 +18,7 @@ import struct
 import subprocess
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -28,6 +29,7 @@ import seaweed
 from delay_proxy import delaying
 from deploy_common import expect
 from harness import Settings, require, retry
+from relay import relaying
 from seaweed import Seaweed
 from tiered_cluster import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED, TieredCluster
 
@@ -126,16 +128,18 @@ class Benchmarks:
         speeds: dict[str, list[float]] = defaultdict(list)
         store_cpu: dict[str, list[float]] = defaultdict(list)
 
-        def download(requests: list[tuple[str, range | None]]) -> None:
-            with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        def download(requests: Sequence[tuple[str, range | None]], is_relayed: bool) -> None:
+            with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection, relaying() as relay:
                 for key, span in requests:
-                    size = len(seaweed.send(connection, "GET", key, span=span))
-                    sizes.setdefault(key, size)
+                    content = seaweed.send(connection, "GET", key, span=span)
+                    sizes.setdefault(key, len(content))
+                    if is_relayed:
+                        relay(content)
 
-        def download_all(name: str, requests: list[tuple[str, range | None]]) -> None:
+        def download_all(name: str, requests: Sequence[tuple[str, range | None]], is_relayed: bool = False) -> None:
             start, cpu = time.monotonic(), cpu_seconds(self.store.process)
             with ThreadPoolExecutor(DOWNLOADS) as pool:
-                list(pool.map(download, [requests[first::DOWNLOADS] for first in range(DOWNLOADS)]))
+                list(pool.map(download, [requests[first::DOWNLOADS] for first in range(DOWNLOADS)], [is_relayed] * DOWNLOADS))
             record(name, sum(sizes.values()) / MB / (time.monotonic() - start), cpu)
 
         def record(name: str, speed: float, cpu_before: float) -> None:
@@ -150,7 +154,9 @@ class Benchmarks:
             keys = [key for key in self.store.objects("read/") if "/segments/" in key]
             for _ in self.rounds:
                 download_all("objects", [(key, None) for key in keys])
-                download_all("ranges", [(key, range(at, at + RANGE_BYTES)) for key in keys for at in range(0, sizes[key], RANGE_BYTES)])
+                ranges = [(key, range(at, at + RANGE_BYTES)) for key in keys for at in range(0, sizes[key], RANGE_BYTES)]
+                download_all("ranges", ranges)
+                download_all("relayed ranges", ranges, is_relayed=True)
                 # A restart empties the cache.
                 cluster.crash()
                 cluster.start_brokers()
@@ -158,7 +164,7 @@ class Benchmarks:
                 cpu = cpu_seconds(self.store.process)
                 record("one consumer", consume(cluster, "backlog", self.megabytes), cpu)
                 speeds["local"].append(consume(cluster, "local", self.megabytes))
-        for baseline in ("objects", "ranges"):
+        for baseline in ("objects", "ranges", "relayed ranges"):
             for name, unit, values in (("remote backlog", "MB/s", speeds), ("the store's CPU", "ms per MB", store_cpu)):
                 show(name, unit, (f"{DOWNLOADS} downloads of {baseline}", values[baseline]), ("one consumer", values["one consumer"]))
         show("one consumer", "MB/s", ("local", speeds["local"]), ("remote", speeds["one consumer"]))
