@@ -577,6 +577,8 @@ mutants! {
     UploadAwaitedForever = "upload-awaited-forever",
     /// No request is handled while a search by timestamp waits for the bucket (KAFKA-15859).
     RemoteSearchBlocks = "remote-search-blocks",
+    /// A remote read does not cross a gap that compaction has left (KAFKA-15388).
+    RemoteGapNotCrossed = "remote-gap-not-crossed",
 }
 
 #[cfg(feature = "sim")]

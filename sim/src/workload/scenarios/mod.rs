@@ -17,6 +17,7 @@ mod silent_follower;
 mod single_replica;
 mod stale_peers;
 mod streams_group;
+mod tiered_gap;
 mod timers;
 mod transaction;
 mod wide_topic;
@@ -72,6 +73,8 @@ pub(crate) const SHARE_BACKLOG: Scenario = scenario!(share_backlog);
 pub(crate) const SHARE_GROUP: Scenario = scenario!(share_group);
 /// Runs in the runs that have a streams group.
 pub(crate) const STREAMS_GROUP: Scenario = scenario!(streams_group);
+/// Runs in the runs that have a bucket.
+pub(crate) const TIERED_GAP: Scenario = scenario!(tiered_gap);
 /// Runs first.
 pub(crate) const SETUP: Scenario = Scenario("setup", |cluster| Box::pin(set_up(cluster)));
 /// Runs alone, because it moves all clocks.

@@ -101,7 +101,12 @@ impl Script {
         A::decode(self.exchange((node, PORTS[0]), request.encode()).await?)
     }
 
-    /// The same on a node's controller listener.
+    /// The same with another version of the request.
+    pub(crate) async fn call_with_version<A: Api>(&self, node: u32, version: i16, request: A) -> Outcome<A::Response> {
+        A::decode(self.exchange((node, PORTS[0]), (version, request.encode().1)).await?)
+    }
+
+    /// Like `call`, on a node's controller listener.
     pub(crate) async fn call_controller<A: Api>(&self, node: u32, request: A) -> Outcome<A::Response> {
         A::decode(self.exchange((node, PORTS[1]), request.encode()).await?)
     }

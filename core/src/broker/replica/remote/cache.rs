@@ -134,6 +134,9 @@ impl<'a> CachedBlock<'a> {
 
     /// As many of those as fit into `max_bytes`, but at least one, and the offset after them.
     pub(crate) fn read(self, from: Offset, until: Offset, max_bytes: u64) -> Option<(Bytes, Offset)> {
+        if mutant!(RemoteGapNotCrossed) && self.headers(from, until).next()?.1.base_offset > from {
+            return None;
+        }
         let mut headers = self.headers(from, until).map(|(at, header)| (at, at + header.bytes as usize, header.next_offset()));
         let first = headers.next()?;
         let (_, end, next) = headers.take_while(|(_, end, _)| (end - first.0) as u64 <= max_bytes).last().unwrap_or(first);

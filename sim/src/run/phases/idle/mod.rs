@@ -76,6 +76,9 @@ impl<T: Tier> IdlePhases<'_, T> {
         if self.plan.has_streams_group() {
             self.play(&[(27, scenarios::STREAMS_GROUP)]).await?;
         }
+        if self.plan.tiering.is_some() {
+            self.play(&[(28, scenarios::TIERED_GAP)]).await?;
+        }
         if self.plan.has_small_limits() {
             self.play(&[(19, scenarios::LIMITS)]).await?;
         }
