@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// The folder of the metadata log.
 pub const METADATA_FOLDER: &str = "__cluster_metadata-0";
+/// A hidden cluster default: the offsets of the metadata log that repairs have skipped.
+pub(crate) const SKIPPED_OFFSETS: &str = "klamm.metadata.skipped.offsets";
 /// The quorum's feature levels that klamm speaks: fixed voters, and voters that change (KIP-853).
 pub const KRAFT_VERSIONS: KRaftVersionFeature = KRaftVersionFeature { min_supported_version: 0, max_supported_version: 1 };
 

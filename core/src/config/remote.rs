@@ -26,7 +26,7 @@ pub(crate) const DISABLED: &str =
 /// Whether only the controller sets this config. `DescribeConfigs` shows it only to a request that names it.
 #[must_use]
 pub fn is_hidden(name: &str) -> bool {
-    name == ID || name == ORIGIN || name.starts_with(CLOSED)
+    name == ID || name == ORIGIN || name.starts_with(CLOSED) || name == super::quorum::SKIPPED_OFFSETS
 }
 
 /// Identifies a bucket without revealing its URL.

@@ -42,6 +42,7 @@ pub mod reassign;
 pub mod record;
 pub mod register;
 pub mod registration;
+mod repair;
 pub mod resource;
 pub mod security;
 pub mod snapshot;

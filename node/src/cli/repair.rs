@@ -5,13 +5,17 @@ use super::format::load;
 use crate::config::Config;
 use crate::founding;
 use crate::fs::Disk;
+use crate::store::properties;
 use crate::store::repair::{Damage, Directory};
 use crate::store::takeover::CLEANER_FILE;
 use clap::Args;
 use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::id::BrokerId;
+use klamm_core::id::{BrokerId, Offset};
+use std::collections::BTreeSet;
 use std::io;
+use std::net::{TcpStream, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Check the logs of a stopped node for corruption, and repair them
 #[derive(Debug, Args)]
@@ -20,6 +24,8 @@ Examples:
   klamm repair server.properties                      report corrupt logs, and change nothing
   klamm repair server.properties --apply orders-0     drop the corrupt batches of one partition
   klamm repair --data klamm-data --apply orders-0     the same for a node without a properties file
+  klamm repair server.properties --apply __cluster_metadata-0 --from broker-2
+                                                      complete a controller's metadata log with another node's
 
 Repair a partition only if no other replica has a good copy: a node in a cluster re-replicates corrupt logs by itself.
 Intact records keep their offsets. The original segments are kept as *.corrupt.")]
@@ -27,6 +33,9 @@ pub(super) struct Repair {
     /// Repair this partition; may be repeated
     #[arg(long, value_name = "TOPIC-PARTITION")]
     apply: Vec<String>,
+    /// Take lost metadata from this log directory of another node; may be repeated
+    #[arg(long, value_name = "DIR")]
+    from: Vec<PathBuf>,
     /// Set a property, overriding the file
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
@@ -36,6 +45,17 @@ pub(super) struct Repair {
     /// Properties file, in the format of Kafka's server.properties
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
+}
+
+/// What the repair of the metadata log needs to know.
+struct Node {
+    id: BrokerId,
+    is_controller: bool,
+    /// Whether its settings name another controller.
+    has_peers: bool,
+    /// The addresses of the controllers in its settings.
+    controllers: Vec<String>,
+    copies: Vec<Directory<Disk>>,
 }
 
 impl Repair {
@@ -58,16 +78,10 @@ impl Repair {
     async fn repair(&self, config: &Config) -> Result<(), Failure> {
         let mut dirs = Vec::new();
         for path in &config.log_dirs {
-            let failed = |error: io::Error| {
-                if error.kind() == io::ErrorKind::WouldBlock {
-                    vec![format!("{} is in use; stop the node first", path.display())]
-                } else {
-                    vec![format!("cannot open {}: {error}", path.display())]
-                }
-            };
-            let dir = Directory::lock(Disk::as_is(path)).await.map_err(failed)?;
-            dirs.push((path, dir.logs().await.map_err(failed)?, dir));
+            let (logs, dir) = open(path).await?;
+            dirs.push((path, logs, dir));
         }
+        let copies = self.open_copies(config).await?;
         if let Some(unknown) = self.apply.iter().find(|folder| !dirs.iter().any(|(_, logs, _)| logs.contains(*folder))) {
             return Err(vec![format!("this node has no partition `{}`", unknown.escape_debug())]);
         }
@@ -76,11 +90,15 @@ impl Repair {
         for (path, _, dir) in dirs.iter().filter(|_| !self.apply.is_empty() && has_peers) {
             dir.forget_broker_epoch().await.map_err(|error| vec![format!("cannot write to {}: {error}", path.display())])?;
         }
-        let (mut checked, mut problems) = (0, Vec::new());
+        let (mut checked, mut problems, node) = (
+            0,
+            Vec::new(),
+            Node { id: config.node, is_controller: config.roles.controller, has_peers, controllers: controllers(config), copies },
+        );
         for (path, logs, dir) in &dirs {
             for folder in logs.iter().filter(|folder| self.apply.is_empty() || self.apply.contains(folder)) {
                 checked += 1;
-                match self.repair_log(path, dir, folder, (!has_peers).then_some(config.node)).await {
+                match self.repair_log(path, dir, folder, &node).await {
                     Ok(true) => {}
                     Ok(false) => problems.push(format!(
                         "{folder} is corrupt; if its disk is mounted and no other replica has a good copy, add `--apply {folder}`"
@@ -93,27 +111,51 @@ impl Repair {
         if problems.is_empty() { Ok(()) } else { Err(problems) }
     }
 
-    /// Returns whether the log is usable now. `alone` is the node's id, unless its settings name another controller.
-    async fn repair_log(&self, path: &Path, dir: &Directory<Disk>, folder: &str, alone: Option<BrokerId>) -> io::Result<bool> {
-        let Some(damage) = dir.check(folder).await? else {
+    async fn open_copies(&self, config: &Config) -> Result<Vec<Directory<Disk>>, Failure> {
+        let mut copies = Vec::new();
+        for path in &self.from {
+            let (cluster, (logs, copy)) = (cluster_of(path).await?, open(path).await?);
+            if cluster != cluster_of(&config.log_dirs[0]).await? {
+                return Err(vec![format!("--from: {} belongs to another cluster", path.display())]);
+            }
+            if !logs.contains(METADATA_FOLDER) {
+                return Err(vec![format!("--from: {} has no folder {METADATA_FOLDER}", path.display())]);
+            }
+            copies.push(copy);
+        }
+        Ok(copies)
+    }
+
+    /// Returns whether the log is usable now.
+    async fn repair_log(&self, path: &Path, dir: &Directory<Disk>, folder: &str, node: &Node) -> io::Result<bool> {
+        let Some(mut damage) = dir.check(folder).await? else {
             if !self.apply.is_empty() {
                 dir.reset_derived_files(folder).await?;
                 println!("{folder}: all batches are intact; the next start rebuilds its indexes and leader epochs");
             }
             return Ok(true);
         };
-        describe(dir, folder, &damage).await?;
+        describe(folder, &damage);
+        if folder == METADATA_FOLDER {
+            if !node.is_controller {
+                return Err(io::Error::other("start the broker, which fetches its metadata log again. Only a controller's is repaired"));
+            }
+            for copy in &node.copies {
+                copy.lend_metadata(&mut damage).await?;
+            }
+            describe_metadata(dir.lost_metadata(&damage).await?, node);
+        }
         if self.apply.is_empty() {
             return Ok(false);
         }
         if folder == METADATA_FOLDER {
-            let is_raised = if let Some(me) = alone { dir.raise_counters(&damage, me).await? } else { false };
-            if !is_raised && dir.drops_metadata(&damage).await? {
-                eprintln!(
-                    "warning: {folder}: in a cluster of several nodes, leader epochs go back with the metadata. Records written to existing \
-                     topics may later count as corrupt; copy those topics to new ones before producers resume"
-                );
+            if dir.lost_metadata(&damage).await?.is_some()
+                && let Some(address) = node.controllers.iter().find(|address| is_listening(address))
+            {
+                let advice = "Start this node to fetch the log from it, or stop all controllers first";
+                return Err(io::Error::other(format!("a controller is running at {}. {advice}", address.escape_debug())));
             }
+            dir.skip_lost_metadata(&damage, node.id, node.has_peers).await?;
         }
         for kept in dir.repair(&damage).await? {
             println!("{folder}: kept the original bytes in {}", path.join(kept).display());
@@ -123,7 +165,33 @@ impl Repair {
     }
 }
 
-async fn describe(dir: &Directory<Disk>, folder: &str, damage: &Damage) -> io::Result<()> {
+async fn open(path: &Path) -> Result<(BTreeSet<String>, Directory<Disk>), Failure> {
+    let failed = |error: io::Error| {
+        if error.kind() == io::ErrorKind::WouldBlock {
+            vec![format!("{} is in use; stop the node first", path.display())]
+        } else {
+            vec![format!("cannot open {}: {error}", path.display())]
+        }
+    };
+    let dir = Directory::lock(Disk::as_is(path)).await.map_err(failed)?;
+    Ok((dir.logs().await.map_err(failed)?, dir))
+}
+
+fn controllers(config: &Config) -> Vec<String> {
+    let lists = ["controller.quorum.voters", "controller.quorum.bootstrap.servers"].map(|key| config.given.get(key));
+    lists.into_iter().flatten().flat_map(|list| list.split(',')).filter_map(|it| Some(it.rsplit('@').next()?.trim().to_owned())).collect()
+}
+
+fn is_listening(address: &str) -> bool {
+    address.to_socket_addrs().into_iter().flatten().any(|address| TcpStream::connect_timeout(&address, Duration::from_secs(2)).is_ok())
+}
+
+async fn cluster_of(path: &Path) -> Result<String, Failure> {
+    let found = properties(&Disk::as_is(path)).await.map_err(|error| vec![format!("cannot open {}: {error}", path.display())])?;
+    Ok(found.ok_or_else(|| vec![format!("{} is not a log directory: it has no meta.properties", path.display())])?.owner.cluster)
+}
+
+fn describe(folder: &str, damage: &Damage) {
     for lost in damage.lost() {
         println!("{folder}: offsets {} to {} are corrupt or missing", lost.start, lost.end.plus(-1));
     }
@@ -140,16 +208,16 @@ async fn describe(dir: &Directory<Disk>, folder: &str, damage: &Damage) -> io::R
     if damage.lost().is_empty() {
         println!("{folder}: a checkpoint file is corrupt; a repair loses no records");
     }
-    if folder == METADATA_FOLDER {
-        let usable = dir.usable_metadata(damage).await?;
-        if damage.lost().iter().any(|lost| lost.end > usable.start) {
-            println!(
-                "{folder}: a repair discards every metadata change from offset {} on. Topics created since are no longer served",
-                usable.end
-            );
-        } else {
-            println!("{folder}: a snapshot covers these offsets; a repair loses no metadata");
-        }
+}
+
+fn describe_metadata(lost: Option<Offset>, node: &Node) {
+    let Some(lost) = lost else {
+        return println!("{METADATA_FOLDER}: a snapshot or another copy covers these offsets; a repair loses no metadata");
+    };
+    println!("{METADATA_FOLDER}: a repair discards the metadata changes from offset {lost} on. Topics created since are no longer served");
+    println!("{METADATA_FOLDER}: changes of configs, ACLs and users are kept only where their batches are intact; check them afterwards");
+    println!("{METADATA_FOLDER}: if partitions have no leader once all brokers are up, run `klamm cluster elect --unclean`");
+    if node.copies.is_empty() {
+        println!("{METADATA_FOLDER}: in a cluster, every node has a copy. Name them with --from, and repair only one controller");
     }
-    Ok(())
 }

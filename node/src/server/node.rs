@@ -387,6 +387,8 @@ async fn wind_up(halt: Halt, remedy: &str, mut all_left: mpsc::Receiver<()>, clo
         Halt::DirsOffline { why } => {
             Stopped::Failed(format!("{why}; the node cannot run without that log directory. Repair or replace its disk, then restart"))
         }
+        // The disk is not at fault, and the message has its own remedy.
+        Halt::Metadata { why } if why.contains("`klamm repair`") => Stopped::Failed(why),
         Halt::Metadata { why } => Stopped::Failed(format!("{why}; {remedy}")),
     }
 }
@@ -400,7 +402,8 @@ fn metadata_remedy(config: &Config, cluster: &str, dir: DirId) -> String {
     }
     let founders = if config.roles.controller && !has_fixed_voters { "--no-initial-controllers " } else { "" };
     let line = format!("klamm format --ignore-formatted --cluster-id {cluster} {founders}FILE");
-    format!("{check}. If its data is lost, empty that directory and format it again:\n\n    {line}\n")
+    let repair = if config.roles.controller { " If it is the only controller, run `klamm repair` and do not empty it." } else { "" };
+    format!("{check}.{repair} If its data is lost, empty that directory and format it again:\n\n    {line}\n")
 }
 
 /// Kafka's `.kafka_cleanshutdown`. Its broker epoch keeps the broker eligible as a leader if Kafka starts next. The third field shows that klamm wrote it.

@@ -1,8 +1,9 @@
 //! Offline repair of corrupt logs, for when no other replica has a good copy. Intact batches keep their offsets; corrupt segments are kept aside.
 
-#[cfg(feature = "http")]
-mod counters;
 mod interrupted;
+#[cfg(feature = "http")]
+mod lost_metadata;
+mod metadata;
 
 use super::format::bound::{Bound, CleanedSize};
 use super::format::bounds::Bounds;
@@ -18,16 +19,14 @@ use super::journal::{self, Leftovers, Overlay};
 use super::recovery::salvage::{Salvaged, Skipped, salvage};
 use super::segment::layout::Layout;
 use super::tasks::lock;
-use crate::sys::fs::{AnyFile, AnyFs, Fs, Open};
+use crate::sys::fs::{AnyFile, AnyFs, Entry, Fs, Open};
 use bytes::Bytes;
 use interrupted::Interrupted;
 use klamm_core::broker::EPOCH_FILE;
 use klamm_core::collections::SortedSet;
 use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::controller::snapshot;
 use klamm_core::id::{LeaderEpoch, Offset, ProducerId, Uuid};
 use klamm_core::log::checkpoint::{self, STARTS_FILE};
-use klamm_core::log::snapshot::SnapshotId;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
@@ -64,6 +63,8 @@ pub struct Damage {
     offsets: Range<Offset>,
     /// The leader epoch at its end.
     epoch: LeaderEpoch,
+    /// What other nodes have of the metadata log.
+    copies: metadata::Parts,
 }
 
 impl Damage {
@@ -131,8 +132,9 @@ impl<F: Fs> Directory<F> {
         let compacted = read_compacted(&self.fs, folder).await;
         let has_gaps = !matches!(compacted, Ok(None));
         let is_cleaned_part_whole = bound.cleaned.missing_from(&inventory.logs) == 0;
-        let (lost, interrupted, segments) = Default::default();
-        let mut damage = Damage { folder: folder.to_owned(), lost, interrupted, segments, offsets: start..start, epoch: bound.epoch };
+        let (lost, interrupted, segments, copies) = Default::default();
+        let mut damage =
+            Damage { folder: folder.to_owned(), lost, interrupted, segments, offsets: start..start, epoch: bound.epoch, copies };
         let mut intact_segments = Vec::new();
         damage.skip_to(first.unwrap_or(start), Skipped::Unknown);
         let mut epoch = LeaderEpoch(0);
@@ -172,6 +174,9 @@ impl<F: Fs> Directory<F> {
         // These come first, so that a repair that is cut short still finds the loss.
         damage.segments.splice(..0, intact_segments.into_iter().filter(|(offsets, _)| has_dropped(offsets)));
         damage.epoch = damage.epoch.max(epoch);
+        if folder == METADATA_FOLDER {
+            self.check_metadata(&mut damage).await?;
+        }
         Ok((!damage.lost.is_empty() || compacted.is_err() || damage.offsets.end < point).then_some(damage))
     }
 
@@ -253,56 +258,6 @@ impl<F: Fs> Directory<F> {
         Ok(kept)
     }
 
-    /// The metadata log cannot have gaps: it is reduced to the unbroken run of batches that follows its newest valid snapshot.
-    async fn restart_metadata(&self, damage: &Damage) -> io::Result<Vec<String>> {
-        let (fs, folder) = (&self.fs, METADATA_FOLDER);
-        let offsets = self.usable_metadata(damage).await?;
-        let bases: Vec<Offset> = self.inventory(folder).await?.logs.into_keys().collect();
-        let new = self.stage(folder, &self.metadata_batches(&bases, damage, &offsets).await?).await?;
-        let mut kept = Vec::new();
-        for base in bases {
-            kept.push(set_aside(fs, folder, base).await?);
-        }
-        fs.rename(&new, &Kind::Log.path(folder, offsets.start)).await?;
-        sync_dir(fs, folder).await?;
-        let topic = self.bounds.get(folder).map_or(Uuid::ZERO, |bound| bound.topic);
-        self.bounds.update(folder, |bound| *bound = Bound::empty(topic, offsets.start)).await?;
-        self.bounds.flush().await?;
-        Ok(kept)
-    }
-
-    async fn metadata_batches(&self, bases: &[Offset], damage: &Damage, offsets: &Range<Offset>) -> io::Result<Vec<Batch>> {
-        let mut batches = Vec::new();
-        for base in bases {
-            batches.extend(self.intact(METADATA_FOLDER, *base..damage.offsets.end, LeaderEpoch(0)).await?);
-        }
-        batches.retain(|batch| offsets.contains(&batch.header().base_offset));
-        Ok(batches)
-    }
-
-    /// The offsets of the metadata log that a repair keeps. Changes after them are lost, even where their batches are intact.
-    ///
-    /// # Errors
-    /// As the disk reports, or the log does not reach back to a valid snapshot.
-    pub async fn usable_metadata(&self, damage: &Damage) -> io::Result<Range<Offset>> {
-        let mut start = Offset::ZERO;
-        for entry in self.fs.list(METADATA_FOLDER).await? {
-            let path = format!("{METADATA_FOLDER}/{}", entry.name);
-            let Some(id) = SnapshotId::of_file(&path) else { continue };
-            if read_at_most(&self.fs, &path, SEGMENT_BYTES_MAX).await?.is_some_and(|bytes| snapshot::decode(&bytes).is_ok()) {
-                start = start.max(id.end);
-            }
-        }
-        if start < damage.offsets.start {
-            return Err(io::Error::other("no valid snapshot covers the deleted part of the metadata log; restore it from a backup"));
-        }
-        let first_loss = damage.lost.iter().find(|lost| lost.end > start).map_or(damage.offsets.end, |lost| lost.start);
-        if first_loss.max(start) == Offset::ZERO {
-            return Err(io::Error::other("no part of the metadata log is usable; restore it from a backup"));
-        }
-        Ok(start..first_loss.max(start))
-    }
-
     async fn intact(&self, folder: &str, offsets: Range<Offset>, epoch: LeaderEpoch) -> io::Result<Vec<Batch>> {
         Ok(self.salvage(folder, offsets, epoch).await?.batches.into_iter().map(|(_, batch)| batch).collect())
     }
@@ -324,9 +279,13 @@ impl<F: Fs> Directory<F> {
     }
 
     async fn inventory(&self, folder: &str) -> io::Result<Inventory> {
+        self.entries(folder).await.map(Inventory::of)
+    }
+
+    async fn entries(&self, folder: &str) -> io::Result<Vec<Entry>> {
         match self.fs.list(folder).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Inventory::default()),
-            outcome => outcome.map(Inventory::of),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            outcome => outcome,
         }
     }
 

@@ -15,6 +15,7 @@ mod heavy_clients;
 mod lag;
 mod lag_transactions;
 mod limits;
+mod metadata_repair;
 mod node;
 mod notifiers;
 mod operations;

@@ -1,5 +1,6 @@
 //! Fetches the metadata log from the leader of the quorum (KIP-595).
 
+use super::recovery::CHOOSE_COPY;
 use super::snapshot_receiver::SnapshotReceiver;
 use super::{Call, MetadataManager};
 use crate::broker::context::{CallOutcome, Context, Phase};
@@ -102,6 +103,9 @@ impl MetadataManager {
         let Some(epoch) = self.accept_response(cx, replicas) else { return self.on_fetch_failed(cx, replicas) };
         if data.diverging_epoch.epoch.0 >= 0 {
             let Some(log) = replicas.follower(METADATA).map(|follower| &follower.log) else { return };
+            if data.diverging_epoch.end_offset < log.start() && self.image().was_repaired() {
+                return cx.halt_on_metadata(format!("the metadata log was repaired both here and on another controller. {CHOOSE_COPY}"));
+            }
             let (_, epoch_end) = log.epochs().end_of(data.diverging_epoch.epoch, log.end());
             let to = epoch_end.min(data.diverging_epoch.end_offset).clamp(log.start(), log.end());
             assert!(to >= self.applied(), "committed metadata would be truncated at offset {to}");

@@ -9,11 +9,15 @@ use super::{MetadataManager, Operation};
 use crate::broker::config::SmallFiles;
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::controller::Image;
 use crate::id::{LeaderEpoch, Offset};
 use crate::log::Log;
 use crate::log::checkpoint::{RECOVERY_FLOOR_FILE, SYNCED_METADATA, decode_tail, encode_tail};
 use crate::probe;
 use crate::store::op::StoreOp;
+
+pub(super) const CHOOSE_COPY: &str = "To keep this node's changes, delete the *.log and *.checkpoint files in the controller's __cluster_metadata-0, \
+    and run `klamm repair` there with `--from` this node's log directory. To discard them, delete those files on this node instead";
 
 #[derive(Clone, Debug)]
 pub(super) struct Recovery {
@@ -96,6 +100,18 @@ impl MetadataManager {
             cx.store(StoreOp::Remove { dir: cx.quorum_config().dir, name: RECOVERY_FLOOR_FILE.to_owned() });
         }
         false
+    }
+
+    /// Explains why the leader's `image` must not replace this node's, if a repair has skipped records that this node has. It would delete
+    /// the replicas that they created.
+    pub(super) fn would_lose_records(&self, image: &Image) -> Option<String> {
+        let is_new = |range: &_| self.image().skipped_offsets().all(|known| known != *range);
+        let skipped = image.skipped_offsets().find(|range| self.end() > range.start && is_new(range))?;
+        Some(format!(
+            "the controller's metadata log was repaired and lacks the changes from offset {}, but this node's log reaches offset {}. {CHOOSE_COPY}",
+            skipped.start,
+            self.end()
+        ))
     }
 
     /// A read found a corrupt batch in the log of a running node, whose image in memory is intact.

@@ -142,6 +142,9 @@ impl MetadataManager {
     fn save_fetched_snapshot(&mut self, cx: &mut Context, replicas: &ReplicaManager, id: SnapshotId, epoch: LeaderEpoch, bytes: Bytes) {
         match snapshot::decode(&bytes) {
             Ok(contents) => {
+                if let Some(why) = self.would_lose_records(&contents.image) {
+                    return cx.halt_on_metadata(why);
+                }
                 let operation = Operation::SaveFetchedSnapshot {
                     id,
                     epoch,

@@ -19,6 +19,10 @@ impl ReplicaManager {
         let description = format!("the log {} (topic id {}) in {} belongs to no topic", found.name, found.topic, cx.dir(dir).path);
         if self.provisioning.was_deleted(found.topic) {
             self.delete_log_of_deleted_topic(cx, found);
+        } else if image.was_repaired() {
+            let cause = "not assigned to this broker, but a repair of the metadata log may have dropped its assignment";
+            cx.warn(format!("{}: {cause}; renaming its folder to end in -stray. Delete that folder if it is not needed", found.name));
+            self.storage.rename_stray(cx, found.name, found.log);
         } else if was_reassigned(cx, image, &found) {
             probe!("the log of a reassigned replica is found at the start");
             cx.info(format!("{}: deleting all segments: the replica was reassigned", found.name));
