@@ -26,7 +26,9 @@ pub(super) fn fetched<'a>(view: View<'a>, response: &'a FetchResponse) -> impl I
 
 fn is_from_store(answer: &PartitionData) -> bool {
     let pieces = answer.records.iter().flat_map(|records| &records.0);
-    answer.error_code == ErrorCode::KAFKA_STORAGE_ERROR || pieces.into_iter().any(|piece| matches!(piece, Chunk::Region(_)))
+    // The second error ends a wait for a stalled directory.
+    [ErrorCode::KAFKA_STORAGE_ERROR, ErrorCode::REPLICA_NOT_AVAILABLE].contains(&answer.error_code)
+        || pieces.into_iter().any(|piece| matches!(piece, Chunk::Region(_)))
 }
 
 fn judge(view: View<'_>, partition: &Partition, answer: &PartitionData) -> Verdict {

@@ -196,6 +196,8 @@ impl Log {
         }
         let from = if let Change::Overwritten(from) = change { from } else { 0 };
         let segment = self.segments.get_mut(&base).filter(|segment| (kind == "log" || swap_end.is_some()) && segment.end() > self.start);
+        // A power loss can take the unsynced batches above the log start offset. Recovery then deletes the rest.
+        let segment = segment.filter(|segment| change != Change::Removed || segment.is_promised_above(self.start));
         segment.map_or(Ok(()), |segment| segment.on_changed(evidence, from))
     }
 

@@ -99,6 +99,11 @@ impl Segment {
         self.check(evidence, before)
     }
 
+    /// Whether a batch that ends above `offset` was synced.
+    pub(super) fn is_promised_above(&self, offset: Offset) -> bool {
+        self.batches[..self.promised].last().is_some_and(|(_, batch)| batch.header().next_offset() > offset)
+    }
+
     /// The file has changed from this position on.
     pub(super) fn on_changed(&mut self, evidence: &mut Evidence<'_>, from: usize) -> Verdict {
         let first = self.batches.partition_point(|(position, batch)| position + batch.header().bytes as usize <= from);
