@@ -34,6 +34,7 @@ pub(super) struct Parts {
 pub(super) struct Usable {
     pub(super) offsets: Range<Offset>,
     /// The epoch of its last record.
+    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the command line skips lost metadata"))]
     pub(super) epoch: LeaderEpoch,
     pub(super) batches: Vec<Batch>,
 }
