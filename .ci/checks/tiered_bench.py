@@ -34,7 +34,7 @@ from seaweed import Seaweed
 from tiered_cluster import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED, TieredCluster
 
 MB, RECORD_BYTES = 10**6, 1000
-DELAY_SECONDS, DOWNLOADS, PROXY_PORT = 0.05, 16, 170
+DELAY_SECONDS, PROXY_PORT = 0.05, 170
 # What a node reads ahead with one request.
 RANGE_BYTES = 4 << 20
 REMOTE_ONLY = TIERED | {"local.retention.bytes": 0}
@@ -123,7 +123,7 @@ class Benchmarks:
             show(name, unit, ("local", values["local"]), ("tiered", values["tiered"]))
 
     def read(self) -> None:
-        port = self.args.port + PROXY_PORT
+        port, downloads = self.args.port + PROXY_PORT, self.args.downloads
         sizes: dict[str, int] = {}
         speeds: dict[str, list[float]] = defaultdict(list)
         store_cpu: dict[str, list[float]] = defaultdict(list)
@@ -138,8 +138,8 @@ class Benchmarks:
 
         def download_all(name: str, requests: Sequence[tuple[str, range | None]], is_relayed: bool = False) -> None:
             start, cpu = time.monotonic(), cpu_seconds(self.store.process)
-            with ThreadPoolExecutor(DOWNLOADS) as pool:
-                list(pool.map(download, [requests[first::DOWNLOADS] for first in range(DOWNLOADS)], [is_relayed] * DOWNLOADS))
+            with ThreadPoolExecutor(downloads) as pool:
+                list(pool.map(download, [requests[first::downloads] for first in range(downloads)], [is_relayed] * downloads))
             record(name, sum(sizes.values()) / MB / (time.monotonic() - start), cpu)
 
         def record(name: str, speed: float, cpu_before: float) -> None:
@@ -166,7 +166,7 @@ class Benchmarks:
                 speeds["local"].append(consume(cluster, "local", self.megabytes))
         for baseline in ("objects", "ranges", "relayed ranges"):
             for name, unit, values in (("remote backlog", "MB/s", speeds), ("the store's CPU", "ms per MB", store_cpu)):
-                show(name, unit, (f"{DOWNLOADS} downloads of {baseline}", values[baseline]), ("one consumer", values["one consumer"]))
+                show(name, unit, (f"{downloads} downloads of {baseline}", values[baseline]), ("one consumer", values["one consumer"]))
         show("one consumer", "MB/s", ("local", speeds["local"]), ("remote", speeds["one consumer"]))
 
     def memory(self) -> None:
@@ -238,6 +238,7 @@ def main() -> None:
     parser.add_argument("--part", action="append", choices=parts, help="may be repeated (default: all)")
     parser.add_argument("--mb", type=int, default=1000, help="the size of each load (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
+    parser.add_argument("--downloads", type=int, default=16, help="parallel downloads (default: %(default)s)")
     parser.add_argument("--segments", type=int, default=1_000_000, help="the length of the manifest (default: %(default)s)")
     args = parser.parse_args()
     with harness.workspace() as folder, Seaweed(folder, args.port) as store:
