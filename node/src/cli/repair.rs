@@ -216,7 +216,7 @@ fn describe_metadata(lost: Option<Offset>, node: &Node) {
     };
     println!("{METADATA_FOLDER}: a repair discards the metadata changes from offset {lost} on. Topics created since are no longer served");
     println!("{METADATA_FOLDER}: changes of configs, ACLs and users are kept only where their batches are intact; check them afterwards");
-    println!("{METADATA_FOLDER}: if partitions have no leader once all brokers are up, run `klamm cluster elect --unclean`");
+    println!("{METADATA_FOLDER}: if partitions have no leader once all brokers are up, run `klamm cluster elect --unclean TOPIC`");
     if node.copies.is_empty() {
         println!("{METADATA_FOLDER}: in a cluster, every node has a copy. Name them with --from, and repair only one controller");
     }
