@@ -12,7 +12,10 @@ use klamm_core::wire::api::fetch::{FetchResponse, PartitionData};
 /// Judges each partition of an answer that was decided just now. What waited for the store was decided earlier, when all may have been different.
 pub(super) fn fetched<'a>(view: View<'a>, response: &'a FetchResponse) -> impl Iterator<Item = Verdict> + use<'a> {
     let has_waited = response.responses.iter().flat_map(|topic| &topic.partitions).any(is_from_store);
-    let topics = response.responses.iter().filter(move |_| !has_waited);
+    // During a wait for a stalled directory, a topic may have been deleted and created again under the same name.
+    let is_stalled =
+        response.responses.iter().flat_map(|topic| &topic.partitions).any(|it| it.error_code == ErrorCode::REPLICA_NOT_AVAILABLE);
+    let topics = response.responses.iter().filter(move |topic| !(has_waited || (is_stalled && topic.topic_id == Uuid::ZERO)));
     topics.flat_map(move |topic| {
         let named = || view.image().topic(&topic.topic).map(|found| found.id);
         let id = if topic.topic_id == Uuid::ZERO { named() } else { Some(topic.topic_id) };
@@ -26,9 +29,7 @@ pub(super) fn fetched<'a>(view: View<'a>, response: &'a FetchResponse) -> impl I
 
 fn is_from_store(answer: &PartitionData) -> bool {
     let pieces = answer.records.iter().flat_map(|records| &records.0);
-    // The second error ends a wait for a stalled directory.
-    [ErrorCode::KAFKA_STORAGE_ERROR, ErrorCode::REPLICA_NOT_AVAILABLE].contains(&answer.error_code)
-        || pieces.into_iter().any(|piece| matches!(piece, Chunk::Region(_)))
+    answer.error_code == ErrorCode::KAFKA_STORAGE_ERROR || pieces.into_iter().any(|piece| matches!(piece, Chunk::Region(_)))
 }
 
 fn judge(view: View<'_>, partition: &Partition, answer: &PartitionData) -> Verdict {
