@@ -1070,7 +1070,7 @@ pub(super) const KEYS: &[Key] = &[
     Key {
         name: "remote.log.cache.bytes",
         kind: Kind::Long,
-        default: Some("50331648"),
+        default: Some("58720256"),
         valid: Valid::AtLeast(1024),
         doc: "The memory for records that are read from the bucket.",
     },

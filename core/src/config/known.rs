@@ -289,7 +289,7 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("quota.window.size.seconds", Class::Ignored, Some("1")),
     ("remote.fetch.max.wait.ms", Class::Ignored, Some("500")),
     ("remote.list.offsets.request.timeout.ms", Class::Used, Some("30000")),
-    ("remote.log.cache.bytes", Class::Used, Some("50331648")),
+    ("remote.log.cache.bytes", Class::Used, Some("58720256")),
     ("remote.log.index.file.cache.total.size.bytes", Class::Ignored, Some("1073741824")),
     ("remote.log.index.file.cache.ttl.ms", Class::Ignored, Some("900000")),
     ("remote.log.manager.copier.thread.pool.size", Class::Ignored, Some("10")),

@@ -1,7 +1,7 @@
 //! Downloads and caches the blocks and indexes of remote segments, within `remote.log.cache.bytes`.
 //!
 //! What a client asks for is downloaded in order of arrival, and stays until it is read or `HOLD` has passed. Reading ahead uses at most three
-//! quarters of the cache, and downloads several blocks with each request.
+//! quarters of the cache, which the clients share equally, and downloads several blocks with each request.
 
 use crate::broker::context::{Context, Operations};
 use crate::broker::replica::quotas::Quota;
@@ -24,12 +24,12 @@ use std::time::Duration;
 
 /// How long an unread entry is safe from the requests of other clients.
 const HOLD: Duration = Duration::from_secs(2);
-/// How long it is safe from their reading ahead.
+/// How long it is safe from their reading ahead, if it is within its client's share.
 const LONG_HOLD: Duration = Duration::from_secs(30);
 /// The pause of a partition whose download has failed.
 const RETRY: Duration = Duration::from_millis(300);
-/// Blocks to read ahead of a client that has read one block, and of one that keeps reading.
-const AHEAD: [u64; 2] = [2, 24];
+/// The most blocks to read ahead of a client that has read one block, and of one that keeps reading.
+const AHEAD: [u64; 2] = [2, 64];
 /// Blocks that one request reads ahead. Stores charge for each request, in money and in CPU time.
 const RUN: u64 = 4;
 /// Each entry counts as at least this fraction of the cache. As many more may wait for room.
@@ -338,8 +338,48 @@ impl BlockCache {
         }
         self.start_queued(cx);
         if let Some(depth) = depth.filter(|_| self.queue.is_empty() && !self.paused.contains_key(&partition.0)) {
-            self.read_ahead(cx, partition, manifest, ahead, depth);
+            let share = self.divide_read_ahead(cx.now(), partition.0, ahead.start);
+            self.read_ahead(cx, partition, manifest, ahead, depth.min(share));
         }
+    }
+
+    fn read_ahead_bytes_max(&self) -> u64 {
+        self.capacity / 4 * 3
+    }
+
+    /// Returns the share in blocks of the client that reads at `next`. What other clients hold beyond their shares becomes evictable.
+    ///
+    /// Fetches do not identify a client, so each sequence of adjacent unread blocks counts as one.
+    fn divide_read_ahead(&mut self, now: Instant, id: PartitionId, next: Offset) -> u64 {
+        let is_held = |key: &Key, entry: &Entry| key.is_block && entry.eviction_rank(now, LONG_HOLD).is_none();
+        let held: Vec<_> = self.entries.iter().filter(|(key, entry)| is_held(key, entry)).collect();
+        let clients = held.chunk_by(|(one, entry), (other, _)| one.id == other.id && entry.end == other.base);
+        let is_new = !self.find(id, true, next).is_some_and(|(key, entry)| is_held(&key, entry));
+        let count = clients.clone().count() as u64 + u64::from(is_new);
+        let share = (self.read_ahead_bytes_max() / self.block_bytes / count).max(RUN);
+        let mut surplus = Vec::new();
+        for blocks in clients {
+            let mut before = 0;
+            for (key, entry) in blocks {
+                // A client's last request may have reached beyond its share.
+                if let State::Unread(at) = entry.state
+                    && before >= share + RUN
+                    && now.since(at) >= HOLD
+                {
+                    surplus.push((**key, at));
+                }
+                before += self.blocks_in(&entry.range);
+            }
+        }
+        for (key, at) in surplus {
+            self.entries.get_mut(&key).expect("found above").state = State::Read(at);
+        }
+        share
+    }
+
+    /// A block that holds one large batch counts as several.
+    fn blocks_in(&self, bytes: &Range<u64>) -> u64 {
+        (bytes.end - bytes.start).div_ceil(self.block_bytes)
     }
 
     /// The indexes reach one segment further than the blocks, so that a segment's end causes no pause.
@@ -352,7 +392,7 @@ impl BlockCache {
         depth: u64,
     ) {
         let kept = self.entries.values().filter(|entry| entry.eviction_rank(cx.now(), LONG_HOLD).is_none());
-        let (mut room, mut left) = ((self.capacity / 4 * 3).saturating_sub(kept.map(|entry| self.charge(entry)).sum()), depth);
+        let (mut room, mut left) = (self.read_ahead_bytes_max().saturating_sub(kept.map(|entry| self.charge(entry)).sum()), depth);
         let run_bytes = depth.min(RUN) * self.block_bytes;
         for segment in manifest.segments_from(ahead.start).take_while(|segment| segment.base < ahead.end) {
             let key = Key { id, is_block: false, base: segment.base };
@@ -360,7 +400,7 @@ impl BlockCache {
                 return;
             }
             let Some(index) = self.index(id, segment).cloned() else {
-                left = left.saturating_sub(u64::from(segment.bytes).div_ceil(self.block_bytes));
+                left = left.saturating_sub(self.blocks_in(&(0..segment.bytes.into())));
                 continue;
             };
             let blocks = index.blocks_from(ahead.start);
@@ -377,7 +417,7 @@ impl BlockCache {
                         Some(_) | None => return,
                     }
                 }
-                left = left.saturating_sub(group.len() as u64);
+                left = left.saturating_sub(group.iter().map(|block| self.blocks_in(&block.bytes)).sum());
                 if left == 0 {
                     break;
                 }
