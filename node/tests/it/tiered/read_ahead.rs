@@ -13,9 +13,10 @@ const BLOCK_RECORDS: i64 = 28;
 /// Three quarters of it are for reading ahead.
 const CACHE_BLOCKS: u64 = 64;
 
-/// A client reads three blocks and stops.
+/// A client reads three blocks and stops. It repeats the last fetch, because a fetch reads ahead only in segments whose index has arrived.
 fn read(tiered: &Tiered, from: i64) {
-    for block in 0..3 {
+    for block in [0, 1].into_iter().chain([2; 20]) {
+        std::thread::sleep(Duration::from_millis(100));
         let fetch_offset = Offset(from + block * BLOCK_RECORDS);
         let partitions = vec![FetchPartition { fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() }];
         let topics = vec![FetchTopic { topic: "t".to_owned(), partitions, ..Default::default() }];

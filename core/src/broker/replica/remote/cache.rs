@@ -66,6 +66,8 @@ struct Entry {
     content: Content,
     state: State,
     is_read_ahead: bool,
+    /// It is unread, but beyond its client's share.
+    is_surplus: bool,
 }
 
 impl Entry {
@@ -80,7 +82,7 @@ impl Entry {
     }
 
     fn new(dir: PartitionDir, segment: &RemoteSegment, range: Range<u64>, end: Offset, content: Content) -> Self {
-        Self { object: dir.segment(segment.name), range, end, content, state: State::Queued, is_read_ahead: false }
+        Self { object: dir.segment(segment.name), range, end, content, state: State::Queued, is_read_ahead: false, is_surplus: false }
     }
 
     fn fill(&mut self, bytes: Bytes) -> Result<(), String> {
@@ -96,12 +98,18 @@ impl Entry {
     fn eviction_rank(&self, now: Instant, hold: Duration) -> Option<(bool, Instant)> {
         match self.state {
             State::Read(at) => Some((false, at)),
-            State::Unread(at) if now.since(at) >= hold => Some((true, at)),
+            State::Unread(at) if self.is_surplus || now.since(at) >= hold => Some((true, at)),
             State::Queued | State::Downloading(_) | State::Unread(_) => None,
         }
     }
 
+    /// Whether it counts against the limit for reading ahead.
+    fn is_held(&self, now: Instant) -> bool {
+        self.eviction_rank(now, LONG_HOLD).is_none()
+    }
+
     fn keep(&mut self, now: Instant) {
+        self.is_surplus = false;
         if let State::Unread(_) | State::Read(_) = self.state {
             self.state = State::Unread(now);
         }
@@ -351,28 +359,29 @@ impl BlockCache {
     ///
     /// Fetches do not identify a client, so each sequence of adjacent unread blocks counts as one.
     fn divide_read_ahead(&mut self, now: Instant, id: PartitionId, next: Offset) -> u64 {
-        let is_held = |key: &Key, entry: &Entry| key.is_block && entry.eviction_rank(now, LONG_HOLD).is_none();
-        let held: Vec<_> = self.entries.iter().filter(|(key, entry)| is_held(key, entry)).collect();
+        let held: Vec<_> = self.entries.iter().filter(|(key, entry)| key.is_block && entry.is_held(now)).collect();
         let clients = held.chunk_by(|(one, entry), (other, _)| one.id == other.id && entry.end == other.base);
-        let is_new = !self.find(id, true, next).is_some_and(|(key, entry)| is_held(&key, entry));
-        let count = clients.clone().count() as u64 + u64::from(is_new);
-        let share = (self.read_ahead_bytes_max() / self.block_bytes / count).max(RUN);
+        let is_idle = |entry: &Entry| entry.eviction_rank(now, HOLD).is_some();
+        let others = clients.clone().filter(|blocks| {
+            let is_caller = blocks.iter().any(|(key, entry)| key.id == id && (key.base..entry.end).contains(&next));
+            // A client that only looked at a few records gets no share.
+            let has_left = blocks.len() as u64 <= RUN && blocks.iter().all(|(_, entry)| is_idle(entry));
+            !is_caller && !has_left
+        });
+        let share = (self.read_ahead_bytes_max() / self.block_bytes / (others.count() as u64 + 1)).max(RUN);
         let mut surplus = Vec::new();
         for blocks in clients {
             let mut before = 0;
             for (key, entry) in blocks {
                 // A client's last request may have reached beyond its share.
-                if let State::Unread(at) = entry.state
-                    && before >= share + RUN
-                    && now.since(at) >= HOLD
-                {
-                    surplus.push((**key, at));
+                if before >= share + RUN && is_idle(entry) {
+                    surplus.push(**key);
                 }
                 before += self.blocks_in(&entry.range);
             }
         }
-        for (key, at) in surplus {
-            self.entries.get_mut(&key).expect("found above").state = State::Read(at);
+        for key in surplus {
+            self.entries.get_mut(&key).expect("found above").is_surplus = true;
         }
         share
     }
@@ -391,15 +400,18 @@ impl BlockCache {
         ahead: Range<Offset>,
         depth: u64,
     ) {
-        let kept = self.entries.values().filter(|entry| entry.eviction_rank(cx.now(), LONG_HOLD).is_none());
+        let kept = self.entries.values().filter(|entry| entry.is_held(cx.now()));
         let (mut room, mut left) = (self.read_ahead_bytes_max().saturating_sub(kept.map(|entry| self.charge(entry)).sum()), depth);
         let run_bytes = depth.min(RUN) * self.block_bytes;
+        // Blocks after a missing index are not requested: they would count as those of another client.
+        let mut lacks_index = false;
         for segment in manifest.segments_from(ahead.start).take_while(|segment| segment.base < ahead.end) {
             let key = Key { id, is_block: false, base: segment.base };
             if !(self.keep_ahead(cx.now(), key) || self.prefetch(cx, vec![(key, Entry::index(dir, segment))], &mut room)) || left == 0 {
                 return;
             }
-            let Some(index) = self.index(id, segment).cloned() else {
+            let Some(index) = self.index(id, segment).filter(|_| !lacks_index).cloned() else {
+                lacks_index = true;
                 left = left.saturating_sub(self.blocks_in(&(0..segment.bytes.into())));
                 continue;
             };
