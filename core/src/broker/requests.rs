@@ -216,12 +216,14 @@ impl Broker {
             Request::IncrementalAlterConfigs(body) => self.plan(token, |planner| planner.incremental_alter_configs(&body)),
             Request::ElectLeaders(body) => controller.handle_elect_leaders(cx, metadata, replicas, token, &body),
             Request::AlterPartitionReassignments(body) => self.plan(token, |planner| planner.alter_partition_reassignments(&body)),
-            Request::UpdateFeatures(body) if features::is_kraft_upgrade(version, &body) => {
-                let outcome = metadata.upgrade_kraft_version(cx, replicas, body.validate_only);
-                // Without records of its own, the response waits until those of the quorum are committed.
-                self.plan(token, |_| Plan { records: Vec::new(), response: features::kraft_upgrade_response(version, &body, outcome) });
+            Request::UpdateFeatures(body) => {
+                let (mut plan, upgrades_kraft) = features::plan_beside_kraft(&mut cx.planner(metadata.planned()), version, &body);
+                if upgrades_kraft && let Err(why) = metadata.upgrade_kraft_version(cx, replicas, body.validate_only) {
+                    plan = features::kraft_refusal(why);
+                }
+                // Even without records of its own, the response waits until those of the quorum are committed.
+                self.plan(token, |_| plan);
             }
-            Request::UpdateFeatures(body) => self.plan(token, |planner| planner.update_features(version, &body)),
             Request::UnregisterBroker(body) => self.plan(token, |planner| planner.unregister_broker(&body)),
             Request::AlterPartition(body) => controller.handle_alter_partition(cx, metadata, replicas, token, &body),
             Request::AllocateProducerIds(body) => self.plan(token, |planner| planner.allocate_producer_ids(&body)),

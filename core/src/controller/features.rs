@@ -149,7 +149,7 @@ impl Planner<'_> {
             return no("A feature version cannot be less than 0.".to_owned());
         }
         if name == KRAFT_FEATURE {
-            return no("It can only be upgraded to 1, in a request without other features.".to_owned());
+            return no("It can only be upgraded to 1.".to_owned());
         }
         if let Some(why) = self.reason_not_supported(name, wanted) {
             return no(why);
@@ -239,15 +239,26 @@ fn level(name: &str, feature_level: i16) -> Record {
     Record::FeatureLevel(FeatureLevelRecord { name: name.to_owned(), feature_level })
 }
 
-/// Whether the request only upgrades `kraft.version` to 1, which the quorum does itself.
-pub(crate) fn is_kraft_upgrade(version: i16, request: &UpdateFeaturesRequest) -> bool {
-    let [update] = &request.feature_updates[..] else { return false };
-    update.feature == KRAFT_FEATURE && update.max_version_level == 1 && Direction::of(version, update) == Some(Direction::Upgrade)
+/// Plans a request that may also upgrade `kraft.version` to 1. The quorum does that itself, so this returns whether it must.
+pub(crate) fn plan_beside_kraft(
+    planner: &mut Planner<'_>,
+    version: i16,
+    request: &UpdateFeaturesRequest,
+) -> (Plan<UpdateFeaturesResponse>, bool) {
+    let mut others = request.clone();
+    others.feature_updates.retain(|update| {
+        !(update.feature == KRAFT_FEATURE && update.max_version_level == 1 && Direction::of(version, update) == Some(Direction::Upgrade))
+    });
+    let plan = planner.update_features(version, &others);
+    if others.feature_updates.len() == request.feature_updates.len() || !plan.response.error_code.is_none() {
+        return (plan, false);
+    }
+    (Plan { response: accepted(version, request), ..plan }, true)
 }
 
-/// The response to such a request.
-pub(crate) fn kraft_upgrade_response(version: i16, request: &UpdateFeaturesRequest, outcome: Result<(), String>) -> UpdateFeaturesResponse {
-    outcome.map_or_else(|why| refused(Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, why)), |()| accepted(version, request))
+/// The quorum cannot upgrade `kraft.version`, so no feature changes.
+pub(crate) fn kraft_refusal(why: String) -> Plan<UpdateFeaturesResponse> {
+    Plan { records: Vec::new(), response: refused(Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, why)) }
 }
 
 fn accepted(version: i16, request: &UpdateFeaturesRequest) -> UpdateFeaturesResponse {

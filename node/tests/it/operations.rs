@@ -101,26 +101,36 @@ async fn a_broker_serves_without_a_quorum_and_says_when_it_may_stop() {
 #[tokio::test]
 async fn a_static_quorum_becomes_dynamic_and_stays_so() {
     let mut nodes = cluster("upgrade", 3, 3).await;
-    let upgrade = async |address: &str| {
-        let update = FeatureUpdateKey { feature: "kraft.version".to_owned(), max_version_level: 1, upgrade_type: 1, ..Default::default() };
-        let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
+    // `kafka-features upgrade --release-version` names all features in one request.
+    let upgrade = async |address: &str, group_level: i16| {
+        let update = |(name, max_version_level): (&str, i16)| FeatureUpdateKey {
+            feature: name.to_owned(),
+            max_version_level,
+            upgrade_type: 1,
+            ..Default::default()
+        };
+        let feature_updates = [("kraft.version", 1), ("group.version", group_level)].map(update).into();
+        let request = UpdateFeaturesRequest { feature_updates, ..Default::default() };
         let Response::UpdateFeatures(response) = ask(address, 2, request.into()).await else { panic!("another response") };
         response.error_code
     };
-    let is_dynamic = async |address: &str| {
+    let has = async |address: &str, name: &str| {
         let request = ApiVersionsRequest { client_software_name: "a".to_owned(), client_software_version: "1".to_owned() };
         let Response::ApiVersions(response) = ask(address, 4, request.into()).await else { panic!("another response") };
-        response.finalized_features.iter().any(|feature| feature.name == "kraft.version")
+        response.finalized_features.iter().any(|feature| feature.name == name)
     };
-    assert!(!is_dynamic(&nodes[0].address).await);
-    assert_eq!(upgrade(&nodes[0].address).await, ErrorCode::NONE);
+    let terminal = Site::new("upgrade-terminal", "");
+    klamm(&terminal, &format!("cluster features --downgrade --set group.version=0 -b {}", nodes[0].address), "").unwrap();
+    assert_eq!(upgrade(&nodes[0].address, 99).await, ErrorCode::INVALID_UPDATE_VERSION);
+    assert!(!has(&nodes[0].address, "kraft.version").await);
+    assert_eq!(upgrade(&nodes[0].address, 1).await, ErrorCode::NONE);
     for _ in 0..3 {
         nodes[0].await_route("/safe-to-stop", 200, "safe to stop").await;
         let stopped = nodes.remove(0).stop();
         nodes[0].await_route("/safe-to-stop", 503, "would lose its majority").await;
         nodes.push(Node::serve(stopped));
         nodes[2].await_route("/readyz", 200, "ready").await;
-        assert!(is_dynamic(&nodes[2].address).await);
+        assert!(has(&nodes[2].address, "kraft.version").await && has(&nodes[2].address, "group.version").await);
     }
 }
 
