@@ -15,7 +15,7 @@ use crate::server::driver::{Driver, EVENTS_MAX, Event, Inbox, Look};
 use crate::server::observer::{self, Activity};
 use crate::server::slow_lane::SlowLane;
 use crate::server::storage;
-use crate::store::{self, OpenError, SpacePolicy, Store};
+use crate::store::{self, JournalCounters, OpenError, SpacePolicy, Store};
 use crate::sys::clock::Clock;
 use crate::sys::fs::{AnyFs, Fs};
 use crate::sys::net::{self, Listener, Sendable};
@@ -28,6 +28,7 @@ use klamm_core::broker::{self, Broker, RecoveredNode, View};
 use klamm_core::id::{DirId, ListenerId, Offset, Uuid};
 use klamm_core::log::FoundLog;
 use std::future::Future;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -101,6 +102,7 @@ pub struct Viewer {
     security: Security,
     /// Of the listeners for clients, and of those for the quorum.
     limits: [(Budget, Arc<Limiter>); 2],
+    journals: Vec<(PathBuf, Arc<JournalCounters>)>,
 }
 
 impl Viewer {
@@ -110,6 +112,11 @@ impl Viewer {
         let look = Look(Box::new(move |view| drop(taken.send(look(view)))));
         self.events.send(Event::Look(look)).await.ok()?;
         taking.await.ok()
+    }
+
+    /// Of each log directory that was online at the start.
+    pub(crate) fn journals(&self) -> &[(PathBuf, Arc<JournalCounters>)] {
+        &self.journals
     }
 
     /// The node's certificates and logins.
@@ -184,6 +191,7 @@ impl Node {
         let mut salt = [0; 8];
         random::fill(&mut salt);
         store.use_journal(told.broker.journal_bytes(), u64::from_le_bytes(salt));
+        let journals = store.journal_counters().into_iter().map(|(dir, it)| (config.log_dirs[usize::from(dir.0)].clone(), it)).collect();
         let observed = cfg!(feature = "sim").then(|| recovered.clone());
         let mut broker = Broker::new(told, world.seed, recovered);
         observed.into_iter().for_each(|recovered| observer::notify(broker.view(), Activity::Recovered(&recovered)));
@@ -227,7 +235,7 @@ impl Node {
         let (of_clients, of_quorum) = (shared(config.held_bytes_max, false), shared(QUORUM_HELD_BYTES, true));
         let quorum_limiter = Arc::new(limiter.unbounded());
         let limits = [(of_clients.budget.clone(), Arc::clone(&limiter)), (of_quorum.budget.clone(), Arc::clone(&quorum_limiter))];
-        let viewer = Viewer { events: events.clone(), meter, security: security.clone(), limits };
+        let viewer = Viewer { events: events.clone(), meter, security: security.clone(), limits, journals };
         for (index, listener) in listeners.into_iter().enumerate() {
             let id = ListenerId(u16::try_from(index).expect("few listeners"));
             let is_client = index < config.listeners.clients.len();

@@ -56,6 +56,7 @@ pub use options::Options;
 pub use segment::cache::Files;
 
 pub(crate) use format::replace::replace;
+pub(crate) use journal::JournalCounters;
 pub(crate) use open::lock_dir;
 pub(crate) use router::Router;
 pub(crate) use segment::cache::Awaited;
@@ -75,6 +76,7 @@ use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::marker::PhantomData;
 use std::mem::take;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 pub use crate::compat::store::Outcome;
@@ -159,6 +161,10 @@ impl<F: Fs> Store<F> {
             outcomes.push((dir, worker.close(mark.clone()).await));
         }
         outcomes
+    }
+
+    pub(crate) fn journal_counters(&self) -> Vec<(DirId, Arc<JournalCounters>)> {
+        self.workers.iter().map(|(dir, worker)| (*dir, worker.journal_counters())).collect()
     }
 
     pub(crate) fn set_space_policy(&self, policy: SpacePolicy) {

@@ -5,7 +5,7 @@ use super::compaction::{self, Order};
 use super::completions::{Operation, Outstanding};
 use super::directory::space;
 use super::format::names::is_log_folder;
-use super::journal::Leftovers;
+use super::journal::{JournalCounters, Leftovers};
 use super::log::read::{self, Query};
 use super::log::{Append, DirFileOps, read_part};
 use super::log::{DirContext, FileOp, Log, LogState, LogTable};
@@ -44,6 +44,10 @@ impl Worker {
 
     pub(super) fn use_journal(&self, bytes: u64, salt: u64) {
         self.committer.use_journal(bytes, salt);
+    }
+
+    pub(super) fn journal_counters(&self) -> Arc<JournalCounters> {
+        self.committer.journal_counters()
     }
 
     /// Works on all operations. `cx` is woken when there is more to do.

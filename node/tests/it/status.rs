@@ -41,6 +41,8 @@ async fn a_node_shows_whether_it_serves_and_what_goes_through_it() {
         assert!(has(line), "no `{line}` in {metrics}");
     }
     assert!(metrics.contains("\nklamm_log_scrub_remaining_bytes "));
+    let commits = metrics.lines().find(|line| line.starts_with("klamm_journal_commits_total{dir="));
+    assert!(commits.is_some_and(|line| !line.ends_with(" 0")), "{metrics}");
     // A request is timed when its answer has left, and its client may be quicker than that.
     let timed = async {
         while !http_ask(&at, "GET", "/metrics").await.1.contains("klamm_request_seconds_count{request=\"Produce\"}") {

@@ -3,6 +3,7 @@
 //! They have read-only access to the node, through [`Viewer`].
 
 mod dir_health;
+mod journal;
 mod limits;
 mod metrics;
 mod process;
@@ -128,6 +129,7 @@ impl Status {
         self.syncs.iter().for_each(|(dir, syncs)| metrics::add_syncs(&mut page, dir, &syncs.counted()));
         if let Some(running) = self.running.get() {
             metrics::add_requests(&mut page, running.viewer.meter());
+            journal::add(&mut page, &running.viewer);
             security::add_listeners(&mut page, running.viewer.security());
         }
         self.protection.tls().into_iter().for_each(|tls| security::add_stores(&mut page, http::protection::LISTENER, tls));

@@ -9,7 +9,7 @@ use super::{Committer, acknowledge};
 use crate::store::format::io::sync_file;
 use crate::store::journal::Leftovers;
 use crate::store::journal::frame::{self, Entry};
-use crate::store::journal::{self, JOURNAL_FILES};
+use crate::store::journal::{self, JOURNAL_FILES, JournalCounters};
 use crate::store::log::{Log, SyncRequests};
 use crate::store::segment::segments::Round;
 use crate::store::tasks::{Signal, at_most, lock};
@@ -32,6 +32,7 @@ const FLUSHES_AT_ONCE: usize = 8;
 pub(super) struct Journal {
     state: Mutex<State>,
     checkpointed: Signal,
+    counters: Arc<JournalCounters>,
 }
 
 struct State {
@@ -80,7 +81,7 @@ impl Journal {
             is_committing: false,
             pending,
         };
-        Self { state: Mutex::new(state), checkpointed: Signal::default() }
+        Self { state: Mutex::new(state), checkpointed: Signal::default(), counters: Arc::default() }
     }
 
     pub(super) fn clear(&self) {
@@ -102,6 +103,10 @@ impl Committer {
         assert!(state.files[0].is_none(), "the journal is configured before its first use");
         (state.file_bytes, state.salt) = (bytes / 2, salt);
         self.cx.staging.set_file_bytes(state.file_bytes);
+    }
+
+    pub(crate) fn journal_counters(&self) -> Arc<JournalCounters> {
+        Arc::clone(&self.journal.counters)
     }
 
     /// Adds a log to the next commit.
@@ -159,6 +164,7 @@ impl Committer {
             let staged = log.staging().staged_bytes();
             let Some(left) = staged.and_then(|bytes| room.checked_sub(Entry::encoded_len(&log.folder, bytes))) else {
                 probe!("a log that waited for the journal syncs its own files");
+                self.journal.counters.overflows.add(1);
                 self.request_round(&log);
                 continue;
             };
@@ -174,6 +180,10 @@ impl Committer {
             return;
         }
         let outcome = self.write_frame(generation, frame::encode(id, entries)).await;
+        if outcome.is_ok() {
+            self.journal.counters.commits.add(1);
+            self.journal.counters.entries.add(syncs.len() as u64);
+        }
         syncs.into_iter().for_each(|(log, requests, round)| self.on_committed(log, requests, round, outcome.clone()));
     }
 
@@ -181,6 +191,7 @@ impl Committer {
         let outcome = if mutant!(JournalFullAcked) && outcome == Err(StoreFault::Full) { Ok(()) } else { outcome };
         if outcome == Err(StoreFault::Full) {
             probe!("a commit of the journal does not fit the disk");
+            self.journal.counters.overflows.add(1);
             log.syncs().put_back(requests);
             return self.request_round(&log);
         }
@@ -218,6 +229,7 @@ impl Committer {
         if !mutant!(JournalNotSynced) {
             sync_file(&file).await.map_err(|error| dir.take_offline(format!("syncing {name}: {error}")))?;
         }
+        self.journal.counters.bytes.add(end - position);
         let state = &mut *self.journal();
         (state.position, state.lengths[slot]) = (end, state.lengths[slot].max(end));
         Ok(())
@@ -244,6 +256,7 @@ impl Committer {
             {
                 this.cx.dir.take_offline(format!("resetting {}: {error}", file_of(generation).1));
             }
+            this.journal.counters.checkpoints.add(this.cx.dir.offline().is_none().into());
             this.journal().oldest = generation + 1;
             this.journal.checkpointed.notify();
             this.start();
@@ -378,6 +391,10 @@ mod tests {
         }
         let lengths = || JOURNAL_FILES.map(|name| std::fs::metadata(root.join(name)).unwrap().len());
         assert!(!lengths().contains(&0), "{:?}", lengths());
+        let (_, counters) = store.journal_counters().remove(0);
+        let (commits, entries, bytes) = (counters.commits.get(), counters.entries.get(), counters.bytes.get());
+        assert!(commits == entries && (commits * 4000..commits * 4300).contains(&bytes), "{counters:?}");
+        assert!((7..=12).contains(&(commits + counters.overflows.get())), "{counters:?}");
 
         store.set_space_policy(SpacePolicy::new(u64::MAX, 0));
         for _ in 0..6000 {
@@ -387,6 +404,7 @@ mod tests {
             }
         }
         assert_eq!(lengths(), [0, 0]);
+        assert!(counters.checkpoints.get() > 0);
         std::fs::remove_dir_all(&root).unwrap();
     }
 }

@@ -1,6 +1,7 @@
 //! The files of a directory's write-ahead journal (docs/adr/0014): their format, their replay at startup, and the appends that wait for them.
 //! `commit` decides when they are written.
 
+mod counters;
 pub(super) mod frame;
 mod leftovers;
 mod overlay;
@@ -8,6 +9,7 @@ mod reader;
 mod replay;
 mod staging;
 
+pub(crate) use counters::JournalCounters;
 pub use frame::JOURNAL_FILES;
 pub(crate) use leftovers::{Leftovers, is_journal_file, journal_files};
 pub(crate) use overlay::Overlay;
