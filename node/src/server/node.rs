@@ -191,7 +191,8 @@ impl Node {
         let mut salt = [0; 8];
         random::fill(&mut salt);
         store.use_journal(told.broker.journal_bytes(), u64::from_le_bytes(salt));
-        let journals = store.journal_counters().into_iter().map(|(dir, it)| (config.log_dirs[usize::from(dir.0)].clone(), it)).collect();
+        let with_path = |(dir, counters): (DirId, _)| Some((config.log_dirs.get(usize::from(dir.0))?.clone(), counters));
+        let journals = store.journal_counters().into_iter().filter_map(with_path).collect();
         let observed = cfg!(feature = "sim").then(|| recovered.clone());
         let mut broker = Broker::new(told, world.seed, recovered);
         observed.into_iter().for_each(|recovered| observer::notify(broker.view(), Activity::Recovered(&recovered)));
