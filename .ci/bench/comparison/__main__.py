@@ -1,8 +1,10 @@
-"""Measures klamm and Apache Kafka side by side, with the same librdkafka client and acks=all. It needs an idle machine.
+"""Measures klamm and Apache Kafka side by side, with the same clients and acks=all. It needs an idle machine.
 
-  load    Produce, consume and end-to-end latency, on 6 and on 1,000 partitions, in interleaved rounds.
+  load    Produce, consume and end-to-end latency, on 6 and on 1,000 partitions, in interleaved rounds. Some cases run with the
+          Java clients as well as with librdkafka. Each round also measures the disk without a broker.
   curve   End-to-end latency at rising rates, on one node with 1,000 partitions.
   mixed   The latency of a tailing consumer during a cold read and compaction (one node), and a replica rebuild (three nodes).
+  upkeep  The CPU time of compacting 12 million keys, and the bytes that klamm reads after a crash, on one node.
   scale   Creation, idle cost, failover and restart with many topics, on three nodes of klamm alone.
 
 The peers of one cluster size start once and are warmed up, Kafka for about a minute. Only one is under load at a time. Latency counts
@@ -24,11 +26,11 @@ from pathlib import Path
 
 import harness
 
-from . import curve, load, mixed, peers, report, scale, tools
+from . import curve, load, mixed, peers, report, scale, tools, upkeep
 from .peers import FSYNC, KAFKA, OLD, PAGE_CACHE, Peer
 from .results import FILE, Results, progress
 
-PARTS = ("load", "curve", "mixed", "scale")
+PARTS = ("load", "curve", "mixed", "upkeep", "scale")
 DEFAULT_PEERS = (FSYNC, PAGE_CACHE, KAFKA)
 PORTS_PER_PEER = 10
 
@@ -76,7 +78,8 @@ def parse_arguments() -> argparse.Namespace:
 def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: int) -> None:
     """Runs the parts that share the clusters of one size."""
     has_wide_cases = "load" in options.part or ("curve" in options.part and nodes == 1)
-    names = [name for name in options.peers if has_wide_cases or ("mixed" in options.part and name in mixed.PEERS)]
+    has_upkeep = "upkeep" in options.part and nodes == 1
+    names = [name for name in options.peers if has_wide_cases or (("mixed" in options.part or has_upkeep) and name in mixed.PEERS)]
     if not names:
         return
     tools.load_generator()
@@ -94,6 +97,8 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
             load.narrow_round(results, clusters, sizes)
         if "mixed" in options.part:
             mixed.run(results, clusters, options.backlog_gb, options.quick)
+        if has_upkeep:
+            upkeep.run(results, clusters, options.quick)
         if not has_wide_cases:
             return
         # Last, because even idle partitions cost CPU, which would count against the cases above.

@@ -18,6 +18,8 @@ from .results import Figures
 
 KIB = 1024
 LINGER_0 = "linger.ms=0"
+# Among the properties of a case, it selects the Java clients.
+JAVA = "java"
 # Every record goes to a random partition, as with keys.
 NO_STICKY_PARTITION = "sticky.partitioning.linger.ms=0"
 # By default, librdkafka stops fetching for a while when its queue is full, which can hide the broker's speed.
@@ -28,7 +30,7 @@ RECORD_OVERHEAD_BYTES = 12
 
 
 class Generator:
-    """One process of loadgen.c, which describes the protocol."""
+    """One process of LoadGen.java or of loadgen.c, which describes the protocol."""
 
     def __init__(self, peer: Peer, process: subprocess.Popen[str]) -> None:
         self.peer, self.process = peer, process
@@ -58,6 +60,7 @@ class Generator:
         self.start_time: float = result["start"]
         broker_cpu, millions = after.cpu_seconds - before.cpu_seconds, result["records"] / 1e6
         other_cpu = after.machine_seconds - before.machine_seconds - broker_cpu - result["cpu_seconds"]
+        machine_seconds = (after.time - before.time) * (os.cpu_count() or 1)
         return {
             "records": result["records"],
             "seconds": result["seconds"],
@@ -65,7 +68,9 @@ class Generator:
             "broker_cpu_s_per_million": broker_cpu / millions,
             "client_cpu_s_per_million": result["cpu_seconds"] / millions,
             "peak_rss_mib": peak_rss,
-            "other_load": max(0, other_cpu) / (after.time - before.time) / (os.cpu_count() or 1),
+            "other_load": max(0, other_cpu) / machine_seconds,
+            "steal_percent": 100 * (after.steal_seconds - before.steal_seconds) / machine_seconds,
+            "switches_per_record": after.switches_since(before) / result["records"],
             "threads": after.thread_shares(before),
         }
 
@@ -74,7 +79,8 @@ class Generator:
 def connected(peer: Peer, mode: str, topic: str, properties: Sequence[str], **options: object) -> Iterator[Generator]:
     """A generator that is ready to start."""
     flags = [f"--{name}={value}" for name, value in options.items()]
-    command = [str(tools.load_generator()), mode, peer.bootstrap, topic, *flags, *properties]
+    program = tools.HERE / "java" if JAVA in properties else tools.load_generator()
+    command = [str(program), mode, peer.bootstrap, topic, *flags, *(it for it in properties if it != JAVA)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         try:
             generator = Generator(peer, process)

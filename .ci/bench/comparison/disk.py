@@ -1,13 +1,18 @@
-"""Control of the page cache, and the disk's own write rate."""
+"""Control of the page cache, and the disk's own speed."""
 
+import json
 import os
+import subprocess
 import tempfile
-import time
 from collections.abc import Iterable
 from pathlib import Path
 
+from harness import CheckError
+
+from . import tools
+from .results import Figures
+
 MIB = 1 << 20
-MIB_PER_SYNC = 8
 BLOCK = os.urandom(MIB)
 
 
@@ -22,18 +27,19 @@ def touch_memory(folder: Path, size: int) -> None:
             file.write(BLOCK)
 
 
-def synced_mib_per_second(folder: Path, size: int) -> float:
-    """The rate of 1 MiB appends to one file, with an fdatasync after every few."""
-    syncs = max(1, size // MIB // MIB_PER_SYNC)
+def floor(folder: Path, *arguments: object) -> Figures:
+    """Runs floor.c, which uses the disk of `folder` without a broker."""
+    done = subprocess.run([tools.compiled("floor"), *map(str, arguments)], cwd=folder, capture_output=True, text=True)
+    if done.returncode:
+        raise CheckError(done.stderr.strip())
+    figures: Figures = json.loads(done.stdout)
+    return figures
+
+
+def append_rate(folder: Path, method: str, size: int) -> Figures:
     os.sync()
     touch_memory(folder, size)
-    with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
-        start = time.monotonic()
-        for _ in range(syncs):
-            for _ in range(MIB_PER_SYNC):
-                file.write(BLOCK)
-            os.fdatasync(file.fileno())
-        return syncs * MIB_PER_SYNC / (time.monotonic() - start)
+    return floor(folder, "append", method, size // MIB)
 
 
 def evict(paths: Iterable[Path]) -> None:

@@ -6,14 +6,17 @@ from functools import partial
 from pathlib import Path
 
 from . import client, disk
-from .client import KIB, LARGE_QUEUE, LINGER_0, NO_STICKY_PARTITION
+from .client import JAVA, KIB, LARGE_QUEUE, LINGER_0, NO_STICKY_PARTITION
 from .peers import KAFKA, WIDE_PARTITIONS, Peer
 from .results import Figures, Results, progress
 
 RATE = 2000
 WIDE_TOPIC = "wide"
 PRODUCE_1_KIB = "produce 1 KiB"
-DISK_CASE = "synced sequential write"
+# The methods of floor.c.
+APPENDS = {"sync": "page cache", "writeback": "page cache, early writeback", "direct": "direct I/O", "uring": "direct I/O with io_uring"}
+# Six of them fill one request of the Java producer. Its default is 16 KiB.
+LARGE_BATCHES = "batch.size=170000"
 
 
 @dataclass(frozen=True)
@@ -62,30 +65,37 @@ def throughput(results: Results, peer: Peer, label: str, records: int, size: int
     peer.settle()
 
 
-def latency(peer: Peer, topic: str, sizes: Sizes) -> Figures:
-    return client.end_to_end(peer, topic, RATE, sizes.warmup_seconds, sizes.seconds, LINGER_0)
+def latency(results: Results, case: str, peer: Peer, topic: str, sizes: Sizes) -> None:
+    for name, properties in ((case, [LINGER_0]), (f"{case}, Java", [LINGER_0, JAVA])):
+        record(results, name, peer, partial(client.end_to_end, peer, topic, RATE, sizes.warmup_seconds, sizes.seconds, *properties))
 
 
-def disk_rate(folder: Path, size: int) -> Figures:
-    return {"mib_per_s": disk.synced_mib_per_second(folder, size)}
+def disk_alone(results: Results, folder: Path, nodes: int, sizes: Sizes) -> None:
+    for method, name in APPENDS.items() if nodes == 1 else ():
+        results.record("disk", f"append, {name}", "disk", nodes, partial(disk.append_rate, folder, method, sizes.records_1_kib * KIB))
+    results.record("disk", "group commit", "disk", nodes, partial(disk.floor, folder, "commit", nodes, sizes.seconds / 2))
 
 
 def narrow_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
-    nodes = peers[0].count
-    results.record("disk", DISK_CASE, "disk", nodes, partial(disk_rate, Path(peers[0].folder), sizes.records_1_kib * KIB * nodes))
+    disk_alone(results, Path(peers[0].folder), peers[0].count, sizes)
     for peer in peers:
         throughput(results, peer, "100 B", sizes.records_100_b, 100)
     for peer in peers:
         throughput(results, peer, "1 KiB", sizes.records_1_kib, KIB)
     for peer in peers:
+        with peer.topic("throughput") as topic:
+            measure = partial(client.produce, peer, topic, sizes.records_1_kib // 2, KIB, JAVA, LARGE_BATCHES)
+            record(results, f"{PRODUCE_1_KIB}, Java", peer, measure)
+        peer.settle()
+    for peer in peers:
         with peer.topic("latency") as topic:
-            record(results, "end to end", peer, partial(latency, peer, topic, sizes))
+            latency(results, "end to end", peer, topic, sizes)
         peer.settle()
 
 
 def wide_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
     for peer in peers:
-        record(results, f"end to end, {WIDE_PARTITIONS:,} partitions", peer, partial(latency, peer, WIDE_TOPIC, sizes))
+        latency(results, f"end to end, {WIDE_PARTITIONS:,} partitions", peer, WIDE_TOPIC, sizes)
         peer.settle()
     for peer in peers:
         measure = partial(client.produce, peer, WIDE_TOPIC, sizes.records_wide, KIB, NO_STICKY_PARTITION)

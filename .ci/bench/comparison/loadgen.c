@@ -18,12 +18,13 @@
 #include <unistd.h>
 
 enum { SETUP_SECONDS = 60, REQUEST_TIMEOUT_MS = 10000, POLL_MS = 100, CONSUME_BATCH = 10000, MAX_RECORD_BYTES = 1 << 16 };
+enum { KEY_BYTES = 36 };
 
 static struct {
     const char *bootstrap, *topic;
     long records;
     long size;           /* Bytes per value. */
-    long keys;           /* produce: the number of distinct keys, or 0 for records without a key. */
+    long keys;           /* produce: the number of distinct keys, or 0 for records without a key. With `records` keys, none repeats. */
     long rate;           /* latency: records per second. */
     long timeout;        /* Seconds for the whole load; for latency, seconds after the last intended send time. */
     const char *samples; /* latency: the file for each record's latency in seconds, as doubles in send order. */
@@ -170,7 +171,9 @@ static long count_records(rd_kafka_t *client) {
 
 /* Waits while the producer's queue is full. `key` may be NULL. */
 static void send_record(rd_kafka_t *producer, rd_kafka_topic_t *topic, int partition, const long *key, void *value, double deadline) {
-    while (rd_kafka_produce(topic, partition, RD_KAFKA_MSG_F_COPY, value, options.size, key, key ? sizeof *key : 0, NULL)) {
+    char padded[KEY_BYTES] = {0};
+    if (key) memcpy(padded, key, sizeof *key);
+    while (rd_kafka_produce(topic, partition, RD_KAFKA_MSG_F_COPY, value, options.size, key ? padded : NULL, key ? KEY_BYTES : 0, NULL)) {
         if (rd_kafka_last_error() != RD_KAFKA_RESP_ERR__QUEUE_FULL) check(rd_kafka_last_error(), "produce");
         if (now() > deadline) fail("timed out with a full producer queue after %ld acknowledged records", acknowledged);
         rd_kafka_poll(producer, 20);
@@ -196,7 +199,7 @@ static long produce(void) {
     begin_interval();
     double deadline = interval.start + options.timeout;
     for (long i = 0; i < options.records; i++) {
-        if (options.keys) key = random() % options.keys;
+        if (options.keys) key = options.keys == options.records ? i + 1 : random() % options.keys;
         char *value = random_bytes + i * 61 % (sizeof random_bytes - MAX_RECORD_BYTES);
         send_record(producer, topic, RD_KAFKA_PARTITION_UA, optional_key, value, deadline);
         if (i % 1000 == 0) rd_kafka_poll(producer, 0);

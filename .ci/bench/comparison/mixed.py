@@ -44,7 +44,7 @@ def during(peer: Peer, interference: Callable[[], float | None]) -> Figures:
         raise CheckError("the producer stopped before the interference ended")
     if last - first < MIN_SAMPLES:
         raise CheckError(f"the interference lasted only {end - start:.3f} s")
-    return client.percentiles(client.read_latencies(peer)[first:last]) | {"seconds": end - start}
+    return client.percentiles(client.read_latencies(peer)[first:last]) | {"seconds": end - start, "steal_percent": figures["steal_percent"]}
 
 
 def segment_sizes(peer: Peer, topic: str, node: int) -> dict[str, int]:

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from . import results, tools
-from .load import DISK_CASE, PRODUCE_1_KIB
 from .mixed import QUIET
 from .peers import FSYNC, KAFKA, OLD, PAGE_CACHE, TITLES
 from .results import Figures
@@ -21,7 +20,11 @@ LABELS = {
     "broker_cpu_s_per_million": "broker CPU, s per million records",
     "client_cpu_s_per_million": "client CPU, s per million records",
     "peak_rss_mib": "peak RSS of all nodes, MiB",
+    "switches_per_record": "brokers' context switches per record",
+    "steal_percent": "steal time, % of the machine",
     "seconds": "duration, s",
+    "cpu_seconds": "broker CPU, s",
+    "read_mib": "read from the disk, MiB",
     "core_percent": "CPU of the busiest node, % of a core",
     "rss_mib": "RSS of the largest node, MiB",
 }
@@ -92,13 +95,13 @@ def ratio_text(value: float | None, reference: float | None) -> str:
     return "no figure" if value is None or not reference else f"{value / reference:.2f}x"
 
 
-def disk_table(disk: Cases, load: Cases) -> None:
+def disk_table(disk: Cases) -> None:
+    figures = {"mib_per_s": "MiB/s", "core_percent": "CPU, % of a core", "p50_ms": "p50, ms", "p99_ms": "p99, ms"}
     rows = []
-    for nodes, _ in disk:
-        rate = median(disk[nodes, DISK_CASE]["disk"], "mib_per_s")
-        written = median(load.get((nodes, PRODUCE_1_KIB), {}).get(FSYNC, []), "written_mib_per_s")
-        rows.append([nodes, *("no figure" if value is None else number(value) for value in (rate, written)), ratio_text(written, rate)])
-    table("Disk", ["Nodes", "Synced sequential write, MiB/s", f"{TITLES[FSYNC]}, {PRODUCE_1_KIB}, all replicas, MiB/s", "Ratio"], rows)
+    for (nodes, name), case in disk.items():
+        values = (median(case["disk"], figure) for figure in figures)
+        rows.append([nodes, name, *("" if value is None else number(value) for value in values)])
+    table("The disk without a broker", ["Nodes", "Case", *figures.values()], rows)
 
 
 def slowdown_table(mixed: Cases) -> None:
@@ -146,14 +149,15 @@ def print_report(folder: Path) -> None:
 
     main_figures = ("records_per_s", "p50_ms", "p99_ms", "broker_cpu_s_per_million")
     comparison("Throughput, latency and CPU", load, main_figures)
-    comparison("Memory and client CPU", load, ("peak_rss_mib", "client_cpu_s_per_million"))
+    comparison("Other resources", load, ("peak_rss_mib", "client_cpu_s_per_million", "switches_per_record", "steal_percent"))
     if {OLD, PAGE_CACHE} <= set(peers_of(load)):
         comparison("Page-cache mode: ratios to the old build", load, main_figures, (PAGE_CACHE, OLD), baseline=OLD)
-    disk_table(cases_of(rows, "disk"), load)
+    disk_table(cases_of(rows, "disk"))
     comparison("Latency against throughput", curve, ("records_per_s", "p50_ms", "p99_ms"))
     draw(curve, folder / PLOT)
-    comparison("Mixed load: a tailing consumer", mixed, ("p99_ms", "seconds"))
+    comparison("Mixed load: a tailing consumer", mixed, ("p50_ms", "p99_ms", "seconds", "steal_percent"))
     slowdown_table(mixed)
+    comparison("Upkeep", cases_of(rows, "upkeep"), ("cpu_seconds", "peak_rss_mib", "read_mib", "seconds"))
     comparison("Many topics", scale, ("seconds", "core_percent", "rss_mib"))
     thread_table(load | scale)
     failures = [

@@ -12,7 +12,7 @@ from harness import TRANSIENT, CheckError
 
 Figures = dict[str, Any]
 FILE = "results.jsonl"
-PROGRESS_FIGURES = ("records_per_s", "broker_cpu_s_per_million", "p50_ms", "p99_ms", "seconds", "mib_per_s", "core_percent", "rss_mib")
+PROGRESS_FIGURES = "records_per_s broker_cpu_s_per_million p50_ms p99_ms seconds cpu_seconds mib_per_s read_mib core_percent rss_mib"
 
 
 def progress(text: str) -> None:
@@ -32,7 +32,7 @@ class Results:
         """Appends the figures of `measure`, or else the reason for its failure. Returns whether it succeeded."""
         try:
             figures = measure()
-            summary = " ".join(f"{name}={figures[name]:,.2f}" for name in PROGRESS_FIGURES if name in figures)
+            summary = " ".join(f"{name}={figures[name]:,.2f}" for name in PROGRESS_FIGURES.split() if name in figures)
         except (CheckError, *TRANSIENT) as error:
             figures = {"failure": str(error) or type(error).__name__}
             summary = f"FAILED: {figures['failure']}"

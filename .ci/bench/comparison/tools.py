@@ -1,4 +1,4 @@
-"""Builds the load generator and installs matplotlib, both on demand and outside the checkout."""
+"""Builds the C programs and installs matplotlib, on demand and outside the checkout."""
 
 import functools
 import hashlib
@@ -12,20 +12,24 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "klamm-
 MATPLOTLIB = "matplotlib==3.10.7"
 
 
+def compiled(name: str, *libraries: str) -> Path:
+    source = HERE / f"{name}.c"
+    binary = CACHE / "bin" / f"{name}-{hashlib.sha256(source.read_bytes()).hexdigest()[:12]}"
+    if not binary.exists():
+        binary.parent.mkdir(parents=True, exist_ok=True)
+        unfinished = binary.with_suffix(f".{os.getpid()}")
+        subprocess.run(["cc", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-o", unfinished, source, *libraries], check=True)
+        unfinished.replace(binary)
+    return binary
+
+
 @functools.cache
 def load_generator() -> Path:
-    source = HERE / "loadgen.c"
-    binary = CACHE / "bin" / f"loadgen-{hashlib.sha256(source.read_bytes()).hexdigest()[:12]}"
-    if binary.exists():
-        return binary
     if subprocess.run(["cc", "-E", "-"], input=b"#include <librdkafka/rdkafka.h>", capture_output=True).returncode:
         subprocess.run(["apt-get", "update", "-q"], check=True, stdout=sys.stderr)
         install = ["apt-get", "install", "-qy", "--no-install-recommends", "librdkafka-dev"]
         subprocess.run(install, check=True, stdout=sys.stderr, env=os.environ | {"DEBIAN_FRONTEND": "noninteractive"})
-    binary.parent.mkdir(parents=True, exist_ok=True)
-    unfinished = binary.with_suffix(f".{os.getpid()}")
-    subprocess.run(["cc", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-o", unfinished, source, "-lrdkafka"], check=True)
-    return unfinished.replace(binary)
+    return compiled("loadgen", "-lrdkafka")
 
 
 def plot_python() -> Path:

@@ -49,9 +49,14 @@ def bytes_read_from_disk(pid: int) -> int:
     return field(pid, "io", "read_bytes")
 
 
-def machine_busy_seconds() -> float:
+def context_switches(task: Path) -> int:
+    return sum(int(line.split()[1]) for line in (task / "status").read_text().splitlines() if "ctxt_switches" in line)
+
+
+def machine_seconds() -> tuple[float, float]:
+    """The busy time of all cores, and the time for which the hypervisor has kept them waiting (steal)."""
     user, nice, system, _, _, irq, softirq, steal = map(int, Path("/proc/stat").read_text().split()[1:9])
-    return (user + nice + system + irq + softirq + steal) / TICKS_PER_SECOND
+    return (user + nice + system + irq + softirq) / TICKS_PER_SECOND, steal / TICKS_PER_SECOND
 
 
 @dataclass(frozen=True)
@@ -61,17 +66,24 @@ class Sample:
     time: float
     cpu_seconds: float
     machine_seconds: float
+    steal_seconds: float
     # Name and ticks by thread id.
     threads: dict[int, tuple[str, int]]
+    switches: dict[int, int]
 
     @classmethod
     def take(cls, pids: Sequence[int]) -> Self:
-        threads = {}
+        threads, switches = {}, {}
         for pid in pids:
             for task in Path(f"/proc/{pid}/task").iterdir():
                 with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                     threads[int(task.name)] = name_and_ticks(task / "stat")
-        return cls(time.monotonic(), sum(map(cpu_seconds, pids)), machine_busy_seconds(), threads)
+                    switches[int(task.name)] = context_switches(task)
+        return cls(time.monotonic(), sum(map(cpu_seconds, pids)), *machine_seconds(), threads, switches)
+
+    def switches_since(self, before: Self) -> int:
+        """Without those of the threads that have exited meanwhile."""
+        return sum(count - before.switches.get(thread, 0) for thread, count in self.switches.items())
 
     def thread_shares(self, before: Self) -> dict[str, float]:
         """The share of the CPU time since `before` by thread name, without the number that ends a name."""
