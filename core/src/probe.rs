@@ -579,6 +579,8 @@ mutants! {
     RemoteSearchBlocks = "remote-search-blocks",
     /// A remote read does not cross a gap that compaction has left (KAFKA-15388).
     RemoteGapNotCrossed = "remote-gap-not-crossed",
+    /// After a crash, recovery skips batches whose time index entries were lost, so it misses a segment's largest timestamp.
+    TornTimeIndexTrusted = "torn-time-index-trusted",
 }
 
 #[cfg(feature = "sim")]

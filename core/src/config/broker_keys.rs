@@ -766,6 +766,13 @@ pub(super) const KEYS: &[Key] = &[
         doc: "Has no effect: klamm never preallocates segments.",
     },
     Key {
+        name: "log.recovery.interval.bytes",
+        kind: Kind::Long,
+        default: Some("16777216"),
+        valid: Valid::AtLeast(1),
+        doc: "The bytes of a partition between two producer snapshots, with `log.durability=fsync`. Recovery reads at most about as many.",
+    },
+    Key {
         name: "log.retention.bytes",
         kind: Kind::Long,
         default: Some("-1"),

@@ -226,6 +226,7 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("log.message.timestamp.before.max.ms", Class::Used, Some("9223372036854775807")),
     ("log.message.timestamp.type", Class::Used, Some("CreateTime")),
     ("log.preallocate", Class::Used, Some("false")),
+    ("log.recovery.interval.bytes", Class::Used, Some("16777216")),
     ("log.retention.bytes", Class::Used, Some("-1")),
     ("log.retention.check.interval.ms", Class::Used, Some("300000")),
     ("log.retention.hours", Class::Used, Some("168")),

@@ -8,6 +8,7 @@
 //! Source: Kafka's `LogCleaner`, `Cleaner` and `LogCleanerManager`.
 
 mod key;
+mod offset_map;
 mod outcomes;
 
 pub use outcomes::Outcomes;
@@ -24,10 +25,9 @@ use crate::wire::scan::{Body, Head, Origin, ScanError, finished, scan};
 use crate::wire::work::{OverBudget, Work};
 use crate::{mutant, probe};
 use key::Key;
+use offset_map::OffsetMap;
 use std::collections::BTreeSet;
 
-/// Memory that a key takes beside its own bytes: offset, length, pointer, its share of a node and of the allocator's book-keeping.
-const KEY_OVERHEAD: u64 = 64;
 /// Markers that one compaction may remove. Each takes memory until then.
 const SPENT_MARKERS_MAX: usize = 1 << 20;
 
@@ -51,12 +51,12 @@ pub struct Terms {
 /// What a cleaning has read: the newest offset of each key in what is dirty, and the producers as of its end.
 #[derive(Clone, Debug)]
 pub struct Newest {
-    offsets: SortedMap<Box<[u8]>, Offset>,
+    offsets: OffsetMap,
+    salt: u64,
     /// Not as of the log's end: what stands behind may be lost or cut, and those before must be known then.
     producers: Producers,
     /// Behind the last batch that was taken in.
     end: Offset,
-    room: u64,
     outcomes: Outcomes,
     /// The end of the part that was compacted before, which has no aborted records.
     clean_end: Offset,
@@ -70,11 +70,17 @@ impl Newest {
     /// Of nothing so far, with so much memory for keys.
     #[must_use]
     pub fn new(room: u64) -> Self {
+        Self::with_salt(room, 0)
+    }
+
+    /// As [`new`](Self::new). Keys are compared by their digests, and `salt` must be unpredictable for the clients that choose them.
+    #[must_use]
+    pub fn with_salt(room: u64, salt: u64) -> Self {
         Self {
-            offsets: SortedMap::new(),
+            offsets: OffsetMap::new(room),
+            salt,
             producers: Producers::default(),
             end: Offset::ZERO,
-            room,
             outcomes: Outcomes::default(),
             clean_end: Offset::ZERO,
             spent_markers: Vec::new(),
@@ -101,7 +107,7 @@ impl Newest {
     /// Whether another batch may be taken in. The last one may take more than there is: a log whose batches are larger is cleaned all the same.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.room > 0
+        self.offsets.has_room()
     }
 
     /// Takes in the batch that follows, which was cleaned before: only its producer matters.
@@ -142,26 +148,16 @@ impl Newest {
     pub fn take_in_within(&mut self, batch: &Batch, work: &mut Work) -> Result<(), OverBudget> {
         let header = batch.header();
         // A batch that cannot be decoded to its end supersedes no record, so it is checked first.
-        if !header.is_control() && self.is_aborted(header) == Some(false) && finished(each_record(batch, work, |_, _, _| {}))?.is_ok() {
-            let read = each_record(batch, &mut Work::unlimited(), |head, body, key| {
+        if !header.is_control() && self.is_aborted(header) == Some(false) && finished(each_record(batch, 0, work, |_, _, _| {}))?.is_ok() {
+            let read = each_record(batch, self.salt, &mut Work::unlimited(), |head, body, key| {
                 if body.has_key {
-                    self.note(key, head.offset(header));
+                    self.offsets.insert(key.digest(), head.offset(header));
                 }
             });
             read.expect("the batch was just decoded");
         }
         self.advance(batch);
         Ok(())
-    }
-
-    fn note(&mut self, key: &[u8], offset: Offset) {
-        match self.offsets.get_mut(key) {
-            Some(newest) => *newest = offset,
-            None => {
-                self.room = self.room.saturating_sub(key.len() as u64 + KEY_OVERHEAD);
-                self.offsets.insert(key.into(), offset);
-            }
-        }
     }
 
     /// Whether a producer is remembered by this batch.
@@ -181,8 +177,8 @@ impl Newest {
             && !(is_last && terms.producers.contains(&marker.producer_id))
     }
 
-    fn has_newer(&self, key: &[u8], offset: Offset) -> bool {
-        self.offsets.get(key).is_some_and(|newest| *newest > offset)
+    fn has_newer(&self, key: &mut Key, offset: Offset) -> bool {
+        self.offsets.get(key.digest()).is_some_and(|newest| newest > offset)
     }
 }
 
@@ -217,7 +213,7 @@ pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut 
     let horizon = header.delete_horizon();
     let is_over = horizon.is_some_and(|horizon| terms.wall >= horizon && !terms.keeps_tombstones) || mutant!(TombstoneEarly);
     let (mut kept, mut latest, mut has_tombstone) = (Vec::new(), None, false);
-    let read = each_record(batch, work, |head, body, key| {
+    let read = each_record(batch, newest.salt, work, |head, body, key| {
         let is_tombstone = !body.has_value || header.is_control();
         let is_superseded = !header.is_control() && newest.has_newer(key, head.offset(header));
         let is_expired = is_tombstone && is_over;
@@ -252,14 +248,14 @@ pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut 
     Ok(Left::Some(reduced.expect("the batch was just decoded")))
 }
 
-/// Shows `visit` each record with its key, in the form that [`Key`] gives it.
-fn each_record(batch: &Batch, work: &mut Work, mut visit: impl FnMut(Head, Body, &[u8])) -> Result<(), ScanError> {
-    let mut key = Key::default();
+/// Shows `visit` each record with its key.
+fn each_record(batch: &Batch, salt: u64, work: &mut Work, mut visit: impl FnMut(Head, Body, &mut Key)) -> Result<(), ScanError> {
+    let mut key = Key::new(salt);
     scan(batch, Origin::Log, work, |scanner| {
         while let Some(head) = scanner.next_record()? {
             key.clear();
             let body = scanner.body(|piece| key.push(piece))?;
-            visit(head, body, key.finish());
+            visit(head, body, &mut key);
         }
         Ok(())
     })

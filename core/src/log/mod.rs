@@ -101,6 +101,9 @@ pub struct FoundLog {
     pub state: Result<Recovered, StoreFault>,
 }
 
+/// Producer snapshots within a segment are one more interval apart for each such part of their size.
+const SNAPSHOT_BYTES_PER_INTERVAL: u64 = 256 << 10;
+
 /// A live log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Log {
@@ -121,6 +124,9 @@ pub struct Log {
     cleaned: Offset,
     /// The producer snapshots that were recovered or saved, or (`false`) given to the store to be saved.
     snapshots: SortedMap<Offset, bool>,
+    /// The bytes that were appended since the last snapshot, and that snapshot's size.
+    bytes_since_snapshot: u64,
+    snapshot_bytes: u64,
     /// The file of the epochs could not be saved, and lacks some.
     epochs_unsaved: bool,
     /// The markers that may be above the high watermark, each with the first offset of the oldest transaction that was open before it.
@@ -137,7 +143,10 @@ impl Log {
     pub fn new(id: LogId, name: String, durability: Durability, found: Recovered) -> Self {
         let mut epochs = found.epochs.clone();
         epochs.cut_start(found.start);
+        let unsnapshotted = found.segments.last().filter(|_| found.snapshot != Some(found.end));
         Self {
+            bytes_since_snapshot: unsnapshotted.map_or(0, |active| active.bytes),
+            snapshot_bytes: 0,
             id,
             name,
             durability,
@@ -362,6 +371,7 @@ impl Log {
         }
         self.segments.append(&header);
         self.segments.note_append(wall);
+        self.bytes_since_snapshot += u64::from(header.bytes);
         if let Some((oldest, _)) = self.producers.transactions().oldest().filter(|_| header.is_control()) {
             self.unreplicated.push_back((header.base_offset, oldest));
         }
@@ -385,7 +395,29 @@ impl Log {
         }
         self.snapshots.insert(self.end, false);
         let (name, bytes) = self.snapshot();
+        (self.bytes_since_snapshot, self.snapshot_bytes) = (0, bytes.len() as u64);
         ops.saves.push(SmallFile { name, bytes, holds: Holds::Producers(self.end) });
+    }
+
+    /// Takes a producer snapshot within the active segment every `interval` bytes, from which recovery can begin. Returns the names of the
+    /// earlier such snapshots that a committed one has replaced.
+    pub(crate) fn snapshot_if_due(&mut self, interval: u64, high: Offset, ops: &mut store_op::Ops) -> Vec<String> {
+        let is_due = self.bytes_since_snapshot >= interval.saturating_mul(1 + self.snapshot_bytes / SNAPSHOT_BYTES_PER_INTERVAL);
+        let is_saving = || self.snapshots.values().next_back() == Some(&false);
+        if !is_due || self.durability != Durability::Fsync || self.epochs_unsaved || is_saving() {
+            return Vec::new();
+        }
+        probe!("a producer snapshot is taken within a segment");
+        let committed = self.committed_snapshot(high).unwrap_or_default();
+        let is_at_base = |at: &Offset| self.segments.all().binary_search_by_key(at, |segment| segment.base).is_ok();
+        let replaced: Vec<Offset> = self.snapshots.extract_if(..committed, |at, _| !is_at_base(at)).map(|(at, _)| at).collect();
+        self.save_producers(ops);
+        replaced.into_iter().map(|at| snapshot_path(&self.name, at)).collect()
+    }
+
+    /// The last saved snapshot that is committed and within the durable part of the log. A later one may still be truncated.
+    fn committed_snapshot(&self, high: Offset) -> Option<Offset> {
+        self.snapshots.range(..=high.min(self.durable())).rev().find(|(_, is_saved)| **is_saved).map(|(at, _)| *at)
     }
 
     /// Whether the store has saved the epochs.
@@ -486,8 +518,7 @@ impl Log {
     /// batch is. Where none does, one is taken now, and the segments go another time. A snapshot that is not committed, or lies above what is durable
     /// here, may be cut off, and does not count.
     pub(crate) fn discard_segments(&mut self, high: Offset, ops: &mut store_op::Ops) {
-        let saved = self.snapshots.range(..=high.min(self.durable())).rev().find(|(_, is_saved)| **is_saved).map(|(at, _)| *at);
-        if let Some(at) = saved {
+        if let Some(at) = self.committed_snapshot(high) {
             self.discard_segments_below(at, ops);
         }
         if mutant!(DiscardUnremembered) {
@@ -731,6 +762,30 @@ pub(crate) mod tests {
         assert_eq!(discard(&mut log, 0), Ops::default(), "it may be cut off yet");
         assert_eq!(discard(&mut log, 1).writes, [GOES]);
         assert_eq!(log.segments().all().len(), 1);
+    }
+
+    #[test]
+    fn a_snapshot_within_a_segment_is_removed_only_when_a_later_one_is_committed() {
+        let (mut log, none) = (rolled(), Properties::new());
+        let config = TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
+        let interval = 2 * u64::from(numbered(0).header().bytes);
+        // Appends and syncs a batch. Returns whether a snapshot is taken, and those that are removed.
+        let append = |log: &mut Log, high: i64| {
+            let mut ops = Ops::default();
+            log.append_as_leader(&numbered(log.end().0 as i32), log.epochs().latest().unwrap(), &config, Timestamp(1000), &mut ops);
+            log.synced_to(log.end());
+            let removed = log.snapshot_if_due(interval, Offset(high), &mut ops);
+            (!ops.saves.is_empty(), removed)
+        };
+        assert_eq!([append(&mut log, 0), append(&mut log, 0)], [(false, vec![]), (false, vec![])], "the roll's is not saved yet");
+        log.producers_saved(Offset(1), true);
+        assert_eq!(append(&mut log, 0), (true, vec![]));
+        let first = log.end();
+        for (high, removed) in [(first, vec![]), (first.plus(1), vec![]), (first.plus(2), vec![snapshot_path("t-0", first)])] {
+            log.producers_saved(log.end(), true);
+            assert_eq!([append(&mut log, high.0), append(&mut log, high.0)], [(false, vec![]), (true, removed)]);
+        }
+        assert_eq!(log.committed_snapshot(Offset(1)), Some(Offset(1)), "that of the segment's base stays");
     }
 
     /// Else a disk that was full at a crash could stay full: no new snapshot can be saved there.

@@ -341,8 +341,8 @@ pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>, nodes: usize) 
         sizes,
         // The store writes into the page cache in place: a thread of its own keeps that from the tasks of the connections.
         run_store: Box::new(move |store| {
-            let thread = std::thread::Builder::new().name("store".to_owned());
-            thread.spawn(move || handle.block_on(store)).map(drop)
+            let _context = handle.enter();
+            crate::sys::blocking::spawn_thread("store".to_owned(), store)
         }),
     }
 }

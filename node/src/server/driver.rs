@@ -166,7 +166,13 @@ impl Driver {
     }
 
     /// Runs until the core says halt; says why.
-    pub(crate) async fn run(&mut self, mut inbox: Inbox) -> Halt {
+    pub(crate) async fn run(&mut self, inbox: Inbox) -> Halt {
+        let halt = self.take_inputs(inbox).await;
+        self.store.flush();
+        halt
+    }
+
+    async fn take_inputs(&mut self, mut inbox: Inbox) -> Halt {
         let mut alarm = Alarm::default();
         let mut stored = Vec::with_capacity(AT_ONCE);
         let mut news = Vec::with_capacity(AT_ONCE);
@@ -175,6 +181,7 @@ impl Driver {
             return halt;
         }
         loop {
+            self.store.flush();
             inbox.limits.refresh(self.broker.view());
             // A stalled directory takes no more records, so what it holds is bounded. The budget is needed for other requests.
             for ticket in self.broker.view().stalled_appends() {
@@ -184,7 +191,7 @@ impl Driver {
             let turn = wait(&mut inbox, &mut alarm, &mut stored, &mut news, &mut events).await;
             self.broker.fetch_from_files(self.unsent_records.is_exceeded());
             let halt = match turn {
-                Turn::Stored => stored.drain(..).find_map(|(ticket, outcome)| {
+                Turn::Stored => stored.drain(..).flatten().find_map(|(ticket, outcome)| {
                     self.appending.remove(&ticket);
                     self.input(Input::Stored { ticket, outcome })
                 }),
@@ -210,6 +217,7 @@ impl Driver {
                 return Some(halt);
             }
             if self.last_input.since(slice_start) >= SLICE {
+                self.store.flush();
                 tokio::task::yield_now().await;
                 slice_start = self.clock.at();
             }

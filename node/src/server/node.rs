@@ -115,6 +115,7 @@ impl Viewer {
     }
 
     /// Of each log directory that was online at the start.
+    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the metrics page reads it"))]
     pub(crate) fn journals(&self) -> &[(PathBuf, Arc<JournalCounters>)] {
         &self.journals
     }

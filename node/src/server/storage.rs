@@ -1,4 +1,4 @@
-//! Runs each log directory on a thread of its own, and connects them to the driver.
+//! Runs each log directory on threads of its own, and connects them to the driver.
 
 use crate::config::Durability;
 use crate::store::{Router, Store, Worker};
@@ -19,26 +19,37 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Operations given to a directory before it works on them.
-const OPS_AT_ONCE: usize = 256;
+/// Batches of operations given to a directory before it works on them.
+const BATCHES_AT_ONCE: usize = 16;
 
 /// The store's work, to be driven to its end by someone.
 pub type StoreTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-pub(crate) type StoreDone = (Ticket, Outcome);
+/// The outcomes of one turn of a directory.
+pub(crate) type StoreDone = Vec<(Ticket, Outcome)>;
+type Batch = Vec<(Ticket, StoreOp)>;
 
 /// Submits operations. The directories stop when it is dropped.
 pub(crate) struct StoreQueues {
     router: Router,
-    queues: SortedMap<DirId, mpsc::UnboundedSender<(Ticket, StoreOp)>>,
+    queues: SortedMap<DirId, mpsc::UnboundedSender<Batch>>,
+    unsent: SortedMap<DirId, Batch>,
     done: mpsc::UnboundedSender<StoreDone>,
 }
 
 impl StoreQueues {
+    /// The operation begins after the next `flush`.
     pub(crate) fn submit(&mut self, ticket: Ticket, op: StoreOp) {
         match self.router.route(&op) {
-            Ok(dir) => self.queues[&dir].send((ticket, op)).expect("the store outlives the driver"),
-            Err(fault) => drop(self.done.send((ticket, Err(fault)))),
+            Ok(dir) => self.unsent.entry(dir).or_default().push((ticket, op)),
+            Err(fault) => drop(self.done.send(vec![(ticket, Err(fault))])),
+        }
+    }
+
+    /// Gives each directory its operations together, so that their appends share a commit.
+    pub(crate) fn flush(&mut self) {
+        while let Some((dir, batch)) = self.unsent.pop_first() {
+            self.queues[&dir].send(batch).expect("the store outlives the driver");
         }
     }
 }
@@ -117,33 +128,35 @@ pub(super) fn start<F: Fs>(
             None => blocking::spawn_thread(format!("store-{dir}"), task)?,
         }
     }
-    Ok((StoreQueues { router, queues, done }, shutdown))
+    Ok((StoreQueues { router, queues, unsent: SortedMap::new(), done }, shutdown))
 }
 
 async fn run(
     mut directory: Worker,
-    mut ops: mpsc::UnboundedReceiver<(Ticket, StoreOp)>,
+    mut batches: mpsc::UnboundedReceiver<Batch>,
     done: mpsc::UnboundedSender<StoreDone>,
     mark: Arc<OnceLock<Bytes>>,
     has_progressed: Arc<AtomicBool>,
     closed: oneshot::Sender<Result<(), StoreFault>>,
 ) {
-    let mut taken = Vec::with_capacity(OPS_AT_ONCE);
     poll_fn(|cx| {
-        loop {
-            // Operations first: what comes together is written together.
-            let more = ops.poll_recv_many(cx, &mut taken, OPS_AT_ONCE);
-            taken.drain(..).for_each(|(ticket, op)| directory.start(ticket, op));
-            directory.turn(cx);
-            while let Some(outcome) = directory.take_done() {
-                drop(done.send(outcome));
-            }
-            match more {
-                Poll::Ready(0) => return Poll::Ready(()),
-                Poll::Ready(_) => {}
-                Poll::Pending => return Poll::Pending,
-            }
+        directory.begin_turn();
+        let mut received = Poll::Pending;
+        // Operations first: what comes together is written together.
+        for _ in 0..BATCHES_AT_ONCE {
+            received = batches.poll_recv(cx);
+            let Poll::Ready(Some(batch)) = &mut received else { break };
+            batch.drain(..).for_each(|(ticket, op)| directory.start(ticket, op));
         }
+        directory.turn(cx);
+        directory.deliver(|outcomes| drop(done.send(outcomes)));
+        match received {
+            Poll::Ready(None) => return Poll::Ready(()),
+            // It returns first, because a sync may begin only then.
+            Poll::Ready(Some(_)) => cx.waker().wake_by_ref(),
+            Poll::Pending => {}
+        }
+        Poll::Pending
     })
     .await;
     if let Some(mark) = mark.get() {

@@ -21,7 +21,7 @@
 //! | `segment` | indexes, reading batches, the cache of open files, the segments of a log |
 //! | `format` | file names, checksums, small files, durable bounds |
 //! | `completions` `queue` `permits` | outstanding operations · a serial queue · limits on operations that hold files |
-//! | `tasks` `options` | the executor · the settings |
+//! | `tasks` `options` `pacer` | the executor · the settings · how much bulk I/O may be in flight |
 
 mod close;
 mod commit;
@@ -36,6 +36,7 @@ mod log;
 mod open;
 mod operations;
 mod options;
+mod pacer;
 mod permits;
 mod queue;
 mod recovery;
@@ -58,6 +59,7 @@ pub use segment::cache::Files;
 pub(crate) use format::replace::replace;
 pub(crate) use journal::JournalCounters;
 pub(crate) use open::lock_dir;
+pub(crate) use pacer::Pacer;
 pub(crate) use router::Router;
 pub(crate) use segment::cache::Awaited;
 pub(crate) use segment::retired::SpacePolicy;

@@ -1,5 +1,7 @@
 //! Bounds on concurrent operations that hold files open. One request may name thousands of partitions; without these each would take a descriptor.
 
+use super::pacer::Pacer;
+use crate::sys::fs::AnyFs;
 use klamm_core::mutant;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -24,7 +26,10 @@ pub(crate) enum Activity {
 
 /// The permits of one log directory. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Permits(Arc<[Arc<Semaphore>; 6]>);
+pub(crate) struct Permits {
+    semaphores: Arc<[Arc<Semaphore>; 6]>,
+    pacer: Arc<Pacer>,
+}
 
 impl Permits {
     /// In proportion to its share of the file cache, which follows the descriptor limit.
@@ -32,11 +37,21 @@ impl Permits {
         let unbounded = if mutant!(DescriptorsUnbounded) { 1 << 20 } else { 0 };
         let share = |divisor: usize, min: usize, max: usize| Arc::new(Semaphore::new((cached_files / divisor).clamp(min, max) + unbounded));
         let fixed = |permits| Arc::new(Semaphore::new(permits));
-        Self(Arc::new([share(16, 8, 32), share(8, 8, 1_024), share(8, 16, 1_024), share(24, 4, 64), fixed(8), fixed(16)]))
+        let semaphores = [share(16, 8, 32), share(8, 8, 1_024), share(8, 16, 1_024), share(24, 4, 64), fixed(8), fixed(16)];
+        Self { semaphores: Arc::new(semaphores), pacer: Arc::new(Pacer::new(None)) }
+    }
+
+    /// Makes bulk work yield to commits, as timed by the clock of `fs`.
+    pub(crate) fn paced(self, fs: &AnyFs) -> Self {
+        Self { pacer: Arc::new(Pacer::new(Some(fs.clone()))), ..self }
+    }
+
+    pub(crate) fn pacer(&self) -> &Arc<Pacer> {
+        &self.pacer
     }
 
     pub(crate) fn acquire(&self, activity: Activity) -> impl Future<Output = OwnedSemaphorePermit> + Send + use<> {
-        let semaphore = Arc::clone(&self.0[activity as usize]);
+        let semaphore = Arc::clone(&self.semaphores[activity as usize]);
         async move {
             // Unlike waiting, trying does not use up tokio's poll budget, which all tasks of the store share.
             match Arc::clone(&semaphore).try_acquire_owned() {

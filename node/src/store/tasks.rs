@@ -110,6 +110,11 @@ impl Tasks {
         cx.waker().wake_by_ref();
     }
 
+    /// Until the next turn, nobody is woken.
+    pub(crate) fn forget_waker(&self) {
+        lock(&self.spawner.0).driver = None;
+    }
+
     /// Drops all tasks.
     pub(crate) fn clear(&mut self) {
         self.slots.clear();

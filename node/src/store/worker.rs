@@ -43,6 +43,7 @@ impl Worker {
     }
 
     pub(super) fn use_journal(&self, bytes: u64, salt: u64) {
+        self.cx.set_salt(salt);
         self.committer.use_journal(bytes, salt);
     }
 
@@ -50,18 +51,36 @@ impl Worker {
         self.committer.journal_counters()
     }
 
+    /// Announces a call of `turn`. Until then, new work wakes nobody.
+    pub(crate) fn begin_turn(&self) {
+        self.tasks.forget_waker();
+    }
+
     /// Works on all operations. `cx` is woken when there is more to do.
     pub(crate) fn turn(&mut self, cx: &Context<'_>) {
         self.tasks.turn(cx);
     }
 
-    pub(crate) fn take_done(&self) -> Option<(Ticket, Outcome)> {
+    /// Gives `send` all outcomes, if there are any.
+    pub(crate) fn deliver(&self, send: impl FnOnce(Vec<(Ticket, Outcome)>)) {
+        let outcomes: Vec<_> = std::iter::from_fn(|| self.cx.completions.take()).collect();
+        if !outcomes.is_empty() {
+            send(outcomes);
+        }
+        self.remove_routes();
+    }
+
+    pub(super) fn take_done(&self) -> Option<(Ticket, Outcome)> {
         let done = self.cx.completions.take();
-        // Only now, so that the router's refusals overtake no outcome.
         if done.is_none() {
-            self.logs.take_removed().into_iter().for_each(|log| self.routes.remove(log));
+            self.remove_routes();
         }
         done
+    }
+
+    /// Only after all outcomes are delivered, so that the router's refusals overtake none.
+    fn remove_routes(&self) {
+        self.logs.take_removed().into_iter().for_each(|log| self.routes.remove(log));
     }
 
     pub(super) fn outstanding(&self) -> Outstanding {

@@ -13,11 +13,10 @@ pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'st
     Ok(work())
 }
 
-/// Drives a future that makes blocking calls.
+/// Drives a future that makes blocking calls, on threads of its own.
 #[cfg(not(madsim))]
 pub(crate) fn spawn_thread(name: String, task: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
-    let runtime = tokio::runtime::Handle::current();
-    std::thread::Builder::new().name(name).spawn(move || runtime.block_on(task)).map(drop)
+    super::thread_pair::spawn(&name, &tokio::runtime::Handle::current(), Box::pin(task))
 }
 
 #[cfg(madsim)]

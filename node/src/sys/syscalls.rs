@@ -2,17 +2,26 @@
 #![cfg(not(madsim))]
 
 #[cfg(target_os = "linux")]
-pub(crate) use linux::{is_cached, prefetch, read_if_cached, send_file, send_flags};
+pub(crate) use linux::{evict, is_cached, prefetch, read_if_cached, send_file, send_flags, start_writeback};
 #[cfg(not(target_os = "linux"))]
-pub(crate) use portable::{is_cached, prefetch, read_if_cached, send_file, send_flags};
+pub(crate) use portable::{evict, is_cached, prefetch, read_if_cached, send_file, send_flags, start_writeback};
 
 #[cfg(target_os = "linux")]
 mod linux {
+    use rustix::fs::{Advice, fadvise};
     use rustix::io::{Errno, ReadWriteFlags, preadv2};
     use rustix::net::SendFlags;
+    use std::ffi::{c_int, c_uint};
     use std::io::{self, IoSliceMut};
     use std::num::NonZeroU64;
     use std::os::fd::BorrowedFd;
+
+    const SYNC_FILE_RANGE_WRITE: c_uint = 2;
+
+    #[expect(unsafe_code, reason = "rustix lacks this call, which takes no pointer")]
+    unsafe extern "C" {
+        safe fn sync_file_range(file: BorrowedFd<'_>, at: i64, len: i64, flags: c_uint) -> c_int;
+    }
 
     /// Reads as much as the page cache has. `None` if that would have to wait for the disk.
     pub(crate) fn read_if_cached(file: BorrowedFd<'_>, buffer: &mut [u8], at: u64) -> Option<usize> {
@@ -26,7 +35,16 @@ mod linux {
 
     /// Hints that these bytes will be read soon.
     pub(crate) fn prefetch(file: BorrowedFd<'_>, at: u64, len: usize) {
-        let _ = rustix::fs::fadvise(file, at, NonZeroU64::new(len as u64), rustix::fs::Advice::WillNeed);
+        let _ = fadvise(file, at, NonZeroU64::new(len as u64), Advice::WillNeed);
+    }
+
+    /// It must not wait for the writes: that would take their error from the next sync.
+    pub(crate) fn start_writeback(file: BorrowedFd<'_>, at: u64, len: u64) {
+        sync_file_range(file, at.cast_signed(), len.cast_signed(), SYNC_FILE_RANGE_WRITE);
+    }
+
+    pub(crate) fn evict(file: BorrowedFd<'_>, at: u64, len: u64) {
+        let _ = fadvise(file, at, NonZeroU64::new(len), Advice::DontNeed);
     }
 
     /// With `more`, the system may wait for what follows before it sends a packet.
@@ -60,6 +78,10 @@ mod portable {
 
     pub(crate) fn prefetch(_: BorrowedFd<'_>, _: u64, _: usize) {}
 
+    pub(crate) fn start_writeback(_: BorrowedFd<'_>, _: u64, _: u64) {}
+
+    pub(crate) fn evict(_: BorrowedFd<'_>, _: u64, _: u64) {}
+
     /// Rust programs ignore SIGPIPE, so no flag is needed against it.
     pub(crate) fn send_flags(_: bool) -> SendFlags {
         SendFlags::empty()
@@ -78,7 +100,7 @@ mod tests {
     macro_rules! contract {
         ($system:ident) => {
             mod $system {
-                use super::super::$system::{is_cached, prefetch, read_if_cached, send_file, send_flags};
+                use super::super::$system::*;
                 use std::io::{ErrorKind, Read as _};
                 use std::net::{TcpListener, TcpStream};
                 use std::os::fd::AsFd as _;
@@ -116,6 +138,16 @@ mod tests {
                     drop(sender);
                     receiver.read_to_end(&mut received).unwrap();
                     assert!(received == content);
+                }
+
+                #[test]
+                fn hints_lose_no_unsynced_bytes() {
+                    let (content, mut read) = (vec![7; 1 << 20], Vec::new());
+                    let mut file = file_with("hints", &content);
+                    start_writeback(file.as_fd(), 0, 1 << 19);
+                    evict(file.as_fd(), 0, 1 << 20);
+                    file.read_to_end(&mut read).unwrap();
+                    assert!(read == content);
                 }
 
                 #[test]

@@ -62,7 +62,7 @@ pub(super) fn compaction(rng: &mut Rng) -> Option<CompactionKnobs> {
         min_lag_ms,
         max_lag_ms: *pick(rng, &[1_000, 5_000, i64::MAX]),
         backoff_ms: *pick(rng, &[100, 500, 2_000]),
-        key_bytes: *pick(rng, &[400, 1 << 20, 1 << 20]),
+        key_bytes: *pick(rng, &[140, 1 << 20, 1 << 20]),
         think_ms: *pick(rng, &[20, 100, 300]),
         deadly: false,
     };

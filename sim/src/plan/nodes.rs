@@ -30,6 +30,7 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         ("log.durability", durability.to_owned()),
         // No journal, one that is always checkpointing, and two that last longer.
         ("log.journal.bytes", [0, 8 << 10, 64 << 10, 1 << 20][rng::stream(plan.seed, "journal").random_range(0..4)].to_string()),
+        ("log.recovery.interval.bytes", [1_500, 6_000, 16 << 20][rng::stream(plan.seed, "recovery").random_range(0..3)].to_string()),
         ("num.partitions", "2".to_owned()),
         ("offsets.topic.num.partitions", "2".to_owned()),
         ("transaction.state.log.num.partitions", "2".to_owned()),

@@ -64,7 +64,7 @@ fn the_modules_within_a_folder_of_the_node_have_no_import_cycles() {
 
 /// The store's modules from the lowest layer to the highest, as in `node/src/store/mod.rs`.
 const STORE_LAYERS: [&[&str]; 12] = [
-    &["tasks", "options"],
+    &["tasks", "options", "pacer"],
     &["completions", "queue", "permits"],
     &["format"],
     &["segment"],

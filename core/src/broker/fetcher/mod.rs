@@ -1,7 +1,7 @@
 //! `ReplicaFetchers`: fetches the partitions that this broker follows, with one request in flight per leader.
 //!
 //! A fetch offset is the follower's durable end, so the next request leaves only when all records of the previous one are durable here. Partitions in a
-//! stalled or slow log directory are left out instead.
+//! stalled or slow log directory are left out instead, and so are those that are catching up if their sync is the last.
 
 mod compacted;
 mod out_of_range;
@@ -60,7 +60,9 @@ struct Fetcher {
     forgotten: SortedSet<PartitionId>,
     /// Partitions whose fetched records are not durable yet.
     flushing: SortedSet<PartitionId>,
-    /// The same, in a stalled or slow directory. They are left out until they are durable.
+    /// Those of them that are below the leader's high watermark, so no producer waits for them.
+    catching_up: SortedSet<PartitionId>,
+    /// Partitions that are not durable yet, and are left out until they are.
     detached: SortedSet<PartitionId>,
     /// Partitions left out until the backoff timer expires.
     delayed: SortedSet<PartitionId>,
@@ -88,11 +90,15 @@ impl Fetcher {
     fn await_flush(&mut self, cx: &Context, replicas: &ReplicaManager, id: PartitionId) {
         if replicas.get(id).is_some_and(|partition| cx.disks().verdict(partition.dir).is_lagging()) && !mutant!(FetcherAwaitsStall) {
             probe!("a follower fetches without the partitions in a stalled or slow directory");
-            self.remove_from_session(id);
-            self.detached.insert(id);
+            self.detach(id);
         } else {
             self.flushing.insert(id);
         }
+    }
+
+    fn detach(&mut self, id: PartitionId) {
+        self.remove_from_session(id);
+        self.detached.insert(id);
     }
 
     fn remove_from_session(&mut self, id: PartitionId) {
@@ -159,6 +165,7 @@ impl ReplicaFetchers {
         fetcher.outdated.remove(&id);
         fetcher.delayed.remove(&id);
         fetcher.flushing.remove(&id);
+        fetcher.catching_up.remove(&id);
         fetcher.detached.remove(&id);
         fetcher.awaiting_space.remove(&id);
         fetcher.out_of_range.remove(id);
@@ -197,7 +204,14 @@ impl ReplicaFetchers {
 
     pub(crate) fn on_flushed(&mut self, id: PartitionId, leader: BrokerId) {
         let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
-        if (fetcher.flushing.remove(&id) | fetcher.detached.remove(&id)) && fetcher.flushing.is_empty() {
+        let (was_flushing, was_catching_up) = (fetcher.flushing.remove(&id), fetcher.catching_up.remove(&id));
+        if was_flushing && !was_catching_up && fetcher.flushing.is_subset(&fetcher.catching_up) {
+            for id in std::mem::take(&mut fetcher.flushing) {
+                probe!("a follower reports its in-sync partitions before one that is catching up is durable");
+                fetcher.detach(id);
+            }
+        }
+        if (was_flushing | fetcher.detached.remove(&id)) && fetcher.flushing.is_empty() {
             self.ready.insert(leader);
         }
     }

@@ -208,6 +208,9 @@ impl ReplicaFetchers {
             && let Some(fetcher) = self.fetchers.get_mut(&leader)
         {
             fetcher.await_flush(cx, replicas, id);
+            if replicas.log(id).is_some_and(|log| log.end() < data.high_watermark) {
+                fetcher.catching_up.insert(id);
+            }
         }
     }
 

@@ -17,7 +17,7 @@ use crate::passes;
 use crate::probe::Mutation;
 use crate::protocol::Request;
 use crate::store::StoreFault;
-use crate::store::op::StoreOp;
+use crate::store::op::{StoreOp, Stored};
 use crate::wire::api::fetch::{EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
 use crate::wire::batch::Batch;
@@ -348,4 +348,35 @@ fn a_partition_is_not_forgotten_and_added_in_one_fetch() {
     }
     test();
     catches(Mutation::ForgetsAndAdds, test);
+}
+
+#[test]
+fn a_partition_that_is_catching_up_does_not_hold_back_the_next_fetch() {
+    passes!("a follower reports its in-sync partitions before one that is catching up is durable");
+    for (high, waits) in [(1, true), (50, false)] {
+        let mut follower = Follower::of(&[T0, T1]);
+        let respond = |follower: &mut Follower| {
+            let lagging = PartitionData { partition_index: T1.index, high_watermark: Offset(high), ..data() };
+            let responses = vec![FetchableTopicResponse { topic_id: TOPIC, partitions: vec![data(), lagging], ..Default::default() }];
+            let response = FetchResponse { session_id: 0, responses, ..Default::default() };
+            follower.complete_fetch(Ok(response.into()), vec![Ok(vec![batch(0, 1)]); 2]);
+        };
+        respond(&mut follower);
+        // The first append to an empty log waits for a checkpoint.
+        follower.f.flush();
+        follower.end_backoff();
+        respond(&mut follower);
+        assert!(follower.sent().is_none());
+        let in_sync = follower.f.replicas.log(T0).unwrap().id();
+        follower.f.complete(|op| matches!(op, StoreOp::Append { log, .. } if *log == in_sync), Ok(Stored::Appended { end: Offset(1) }));
+        follower.f.complete(|op| *op == StoreOp::Sync { log: in_sync }, Ok(Stored::Synced { end: Offset(1) }));
+        if waits {
+            assert!(follower.sent().is_none());
+        } else {
+            assert_eq!(follower.next_fetch(), (10, vec![0]));
+            follower.respond_empty(0);
+        }
+        follower.f.flush();
+        assert_eq!(follower.next_fetch().1.len(), 2);
+    }
 }

@@ -115,10 +115,16 @@ impl ReplicaManager {
     }
 
     /// Submits a log's operations to the store. Under fsync a sync follows every append, whatever its acks.
-    fn submit(&mut self, cx: &mut Context, id: PartitionId, ops: Ops) {
+    fn submit(&mut self, cx: &mut Context, id: PartitionId, mut ops: Ops) {
         let Some(partition) = self.table.get_mut(id) else { return };
         let (dir, log, life) = (partition.dir, partition.log, partition.life);
         self.storage.count_appends(cx, dir, &ops.writes);
+        let (high, has_appends) = (partition.high(), matches!(ops.writes.last(), Some(StoreOp::Append { .. })));
+        if let Some(log) = partition.open_log_mut().filter(|_| has_appends && id != METADATA) {
+            for name in log.snapshot_if_due(self.recovery_interval_bytes, high, &mut ops) {
+                cx.store(StoreOp::Remove { dir, name });
+            }
+        }
         for op in ops.writes {
             self.operations.submit_write(cx, dir, op, Operation::Write { id, life });
         }

@@ -163,6 +163,8 @@ pub(crate) struct ReplicaManager {
     deferred_expansions: SortedMap<PartitionId, Instant>,
     /// The newest batches of each log.
     tails: Tails,
+    /// `log.recovery.interval.bytes`
+    recovery_interval_bytes: u64,
     remote: remote::RemoteLogs,
     quotas: quotas::Quotas,
     producer_limits: producer_limits::ProducerLimits,
@@ -190,6 +192,7 @@ impl ReplicaManager {
             sequence_gaps: sequence_gaps::SequenceGaps::default(),
             deferred_expansions: SortedMap::new(),
             tails: Tails::new(tail_bytes_max),
+            recovery_interval_bytes: crate::config::broker::number(&cx.config().fixed, "log.recovery.interval.bytes").unsigned_abs(),
             remote: remote::RemoteLogs::new(cx),
             quotas: quotas::Quotas::default(),
             producer_limits: producer_limits::ProducerLimits::new(&cx.config().fixed),

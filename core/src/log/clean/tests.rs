@@ -134,13 +134,15 @@ fn what_belongs_to_a_transaction_or_cannot_be_read_stays() {
         assert_eq!(left_of(&batch, &keys, &terms(0, &[])), Left::Whole, "{attributes}");
         let mut others = newest(&[]);
         others.take_in(&batch);
-        assert!(!others.has_newer(b"a", Offset(-1)), "{attributes}");
+        let mut key = Key::new(0);
+        key.push(b"a");
+        assert!(!others.has_newer(&mut key, Offset(-1)), "{attributes}");
     }
 }
 
 #[test]
 fn keys_take_memory_once() {
-    let mut newest = Newest::new(2 * (KEY_OVERHEAD + 1));
+    let mut newest = Newest::new(2 * offset_map::KEY_BYTES);
     newest.take_in(&plain(0, &[("a", None), ("a", None), ("a", None)]));
     assert!(newest.has_room());
     newest.take_in(&plain(3, &[("b", None)]));

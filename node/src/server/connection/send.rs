@@ -1,7 +1,7 @@
 //! Writes answers: what is in memory by as few writes as possible, what is in files without copying it.
 
 use super::flow::Flow;
-use crate::store::{Awaited, Files};
+use crate::store::{Awaited, Files, Pacer};
 use crate::sys::fs::{File, Fs};
 use crate::sys::net::{Sendable, Writer, write_memory};
 use klamm_core::probe;
@@ -9,6 +9,7 @@ use klamm_core::store::Region;
 use klamm_core::wire::Chunk;
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 
 /// How much of a file is sent before others get their turn.
 const TURN_BYTES: usize = 512 << 10;
@@ -79,13 +80,13 @@ impl<F: Fs<File: Sendable>> Sender<F> {
 }
 
 /// `sendfile` waits for the disk on the thread of its caller, which many connections share.
-async fn warm(permit: impl Future, file: &impl File, at: u64, len: usize) -> io::Result<()> {
+async fn warm<P>(permit: impl Future<Output = Option<(P, Arc<Pacer>)>>, file: &impl File, at: u64, len: usize) -> io::Result<()> {
     if file.is_warm(at, len) {
         return Ok(());
     }
     probe!("a region that is sent is not in memory");
-    let _permit = permit.await;
-    file.warm(at, len).await
+    let Some((_permit, pacer)) = permit.await else { return file.warm(at, len).await };
+    pacer.in_steps(at, len, |at, len| file.warm(at, len)).await
 }
 
 fn part(from: u64, to: u64) -> usize {
@@ -105,7 +106,7 @@ mod tests {
     use bytes::Bytes;
     use klamm_core::passes;
     use std::pin::pin;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Mutex;
     use std::task::{Context, Poll, Waker};
     use tokio::sync::Semaphore;
 
@@ -142,12 +143,13 @@ mod tests {
     fn what_is_not_in_memory_waits_for_a_place_to_be_read_and_what_is_does_not() {
         passes!("a region that is sent is not in memory");
         let (places, file, cx) = (Semaphore::new(1), Cached::default(), &mut Context::from_waker(Waker::noop()));
+        let permit = async || Some((places.acquire().await, Arc::new(Pacer::new(None))));
         let another = places.try_acquire().expect("it is free");
-        let mut cold = pin!(warm(places.acquire(), &file, 10, 100));
+        let mut cold = pin!(warm(permit(), &file, 10, 100));
         assert!(cold.as_mut().poll(cx).is_pending() && !file.is_warm(10, 100));
         drop(another);
         assert!(matches!(cold.poll(cx), Poll::Ready(Ok(()))) && file.is_warm(10, 100));
         let _another = places.try_acquire().expect("the place was given back");
-        assert!(matches!(pin!(warm(places.acquire(), &file, 10, 100)).poll(cx), Poll::Ready(Ok(()))));
+        assert!(matches!(pin!(warm(permit(), &file, 10, 100)).poll(cx), Poll::Ready(Ok(()))));
     }
 }

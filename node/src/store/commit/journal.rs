@@ -26,8 +26,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 static PAGE: [u8; 4 << 10] = [0; 4 << 10];
 /// A generation ends at this age at the latest. The kernel may forget a write error of a file that stays closed and unsynced for long.
 const AGE_SECONDS_MAX: u32 = 60;
-/// The segments that a checkpoint syncs at once. More would delay commits.
+/// The most segments that a checkpoint syncs at once. It takes fewer while commits are slow, unless an operation waits for it.
 const FLUSHES_AT_ONCE: usize = 8;
+/// A file grows by this many zeros at a time, so that the commits in between change no file system metadata.
+const PREWRITE_BYTES: u64 = 256 << 10;
 
 pub(super) struct Journal {
     state: Mutex<State>,
@@ -54,6 +56,8 @@ struct State {
     /// The oldest generation whose file is valid. While it is below `generation`, a checkpoint is running.
     oldest: u64,
     is_checkpoint_wanted: bool,
+    /// Operations wait for the checkpoints of the generations below this one.
+    awaited_below: u64,
     /// For how long this generation has had entries.
     age_seconds: u32,
     /// The logs for the next commit.
@@ -76,6 +80,7 @@ impl Journal {
             logs: SortedMap::new(),
             oldest: 0,
             is_checkpoint_wanted: false,
+            awaited_below: 0,
             age_seconds: 0,
             waiting: Vec::new(),
             is_committing: false,
@@ -226,13 +231,36 @@ impl Committer {
             frame.push(Bytes::from_static(&PAGE[..(page_end.min(file_bytes) - end) as usize]));
         }
         file.write_at(position, &frame).await.map_err(|error| dir.fault("writing", name, &error))?;
+        let zeros = self.prewrite(&file, slot, end).await.map_err(|error| dir.fault("writing", name, &error))?;
+        let began = self.cx.pacer().now();
         if !mutant!(JournalNotSynced) {
             sync_file(&file).await.map_err(|error| dir.take_offline(format!("syncing {name}: {error}")))?;
         }
+        self.cx.pacer().on_committed(began);
+        if zeros > 0 {
+            // The page cache holds them in large folios, of which each commit would write a whole one.
+            file.evict(page_end, zeros);
+        }
         self.journal.counters.bytes.add(end - position);
         let state = &mut *self.journal();
-        (state.position, state.lengths[slot]) = (end, state.lengths[slot].max(end));
+        (state.position, state.lengths[slot]) = (end, state.lengths[slot].max(if zeros > 0 { page_end + zeros } else { end }));
         Ok(())
+    }
+
+    /// If the frame that ends at `end` has made its file longer, adds zeros from the next page on. Returns how many, though they may not have fit.
+    async fn prewrite(&self, file: &AnyFile, slot: usize, end: u64) -> io::Result<u64> {
+        let (page, from) = (PAGE.len() as u64, end.next_multiple_of(PAGE.len() as u64));
+        let pages = {
+            let state = self.journal();
+            let is_due = end > state.lengths[slot] && !state.is_space_low;
+            if is_due { PREWRITE_BYTES.min(state.file_bytes / 8).min(state.file_bytes.saturating_sub(from)) / page } else { 0 }
+        };
+        if pages > 0 {
+            probe!("the journal is prewritten");
+            let written = file.write_at(from, &vec![Bytes::from_static(&PAGE); pages as usize]).await;
+            written.or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })?;
+        }
+        Ok(pages * page)
     }
 
     /// A generation ends when its file is three quarters full. The rest is for commits while the previous checkpoint is still running.
@@ -249,8 +277,12 @@ impl Committer {
         };
         let this = Arc::clone(self);
         self.cx.spawner.spawn(async move {
-            let logs = logs.into_values().filter(|_| !mutant!(JournalCheckpointEarly));
-            at_most(FLUSHES_AT_ONCE, logs.map(|log| this.flush_for_checkpoint(log, generation))).await;
+            let mut logs = logs.into_values().filter(|_| !mutant!(JournalCheckpointEarly)).peekable();
+            while logs.peek().is_some() {
+                let count = if this.is_checkpoint_urgent(generation) { usize::MAX } else { this.cx.pacer().operations() };
+                let flushes: Vec<_> = logs.by_ref().take(count).map(|log| this.flush_for_checkpoint(log, generation)).collect();
+                at_most(FLUSHES_AT_ONCE, flushes).await;
+            }
             if this.cx.dir.offline().is_none()
                 && let Err(error) = this.invalidate(generation).await
             {
@@ -261,6 +293,12 @@ impl Committer {
             this.journal.checkpointed.notify();
             this.start();
         });
+    }
+
+    /// Whether an operation waits for the checkpoint of `generation`, or the next generation's file is filling up.
+    fn is_checkpoint_urgent(&self, generation: u64) -> bool {
+        let state = self.journal();
+        generation < state.awaited_below || state.position > state.file_bytes / 4
     }
 
     async fn flush_for_checkpoint(self: &Arc<Self>, log: Arc<Log>, generation: u64) {
@@ -333,6 +371,8 @@ impl Committer {
 
     /// Waits for the checkpoint of `generation`, and starts it if that is the current one.
     async fn checkpoint(self: &Arc<Self>, generation: u64) {
+        let awaited_below = self.journal().awaited_below;
+        self.journal().awaited_below = awaited_below.max(generation + 1);
         if self.journal().generation == generation {
             probe!("an operation waits for a checkpoint of the journal");
             self.journal().is_checkpoint_wanted = true;

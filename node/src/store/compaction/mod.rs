@@ -83,7 +83,7 @@ impl Cleaner<'_> {
 
     /// Compacts as far as there is memory for keys, and returns that offset.
     async fn clean(&mut self, segments: Vec<(Segment, Offset)>) -> Result<Offset, StoreFault> {
-        let mut newest = Newest::new(self.order.terms.key_bytes);
+        let mut newest = Newest::with_salt(self.order.terms.key_bytes, self.log.cx.salt());
         let dirty = self.read_keys(&segments, &mut newest).await?;
         let newest = Arc::new(newest);
         let segments: Vec<_> = segments.into_iter().filter(|(segment, _)| segment.base < dirty).collect();
@@ -156,12 +156,12 @@ impl Cleaner<'_> {
 
     /// Copies what is left of a group, and puts it in the group's place.
     async fn replace(&mut self, group: Group, newest: &Arc<Newest>, end: Offset) -> Result<(), StoreFault> {
+        let Some(unchanged_below) = self.first_change(&group, newest).await? else { return Ok(()) };
         // The segments that earlier groups replaced may still be open.
         space::make_room(&self.log.cx.files, &self.log.dir, group.bytes()).await;
-        let copied = self.copy(&group, newest).await;
+        let copied = self.copy(&group, unchanged_below, newest).await;
         let outcome = match copied {
-            Ok(Some(made)) => self.swap_in(&group, made, end).await,
-            Ok(None) => Err(None),
+            Ok(made) => self.swap_in(&group, made, end).await,
             Err(fault) => Err(Some(fault)),
         };
         let Err(fault) = outcome else { return Ok(()) };
@@ -172,32 +172,38 @@ impl Cleaner<'_> {
         fault.map_or(Ok(()), Err)
     }
 
-    /// Writes and syncs the `.cleaned` files; `None` if the copy would be the same.
-    async fn copy(&mut self, group: &Group, newest: &Arc<Newest>) -> Result<Option<Segment>, StoreFault> {
-        let base = group.base();
-        let mut output = Output::begin(self.log, base).await?;
-        let (mut is_same, mut has_layout) = (group.segments.len() == 1, false);
+    /// The offset below which all batches of a group stay as they are; `None` if it needs no copy.
+    async fn first_change(&mut self, group: &Group, newest: &Arc<Newest>) -> Result<Option<Offset>, StoreFault> {
+        let [segment] = &group.segments[..] else { return Ok(Some(group.base())) };
+        let (mut source, mut end, mut has_gaps) = (self.source(segment, group.end).await?, segment.base, false);
+        while let Some(batch) = self.next(&mut source).await? {
+            if !matches!(self.decoder.left_of(&batch, newest, &self.order.terms).await?, Left::Whole) {
+                return Ok(Some(end));
+            }
+            has_gaps |= batch.header().base_offset > end;
+            end = batch.header().next_offset();
+        }
+        // A segment that Kafka or an older release compacted is replaced once, to record its gaps.
+        Ok(((has_gaps || end < group.end) && !source.has_layout()).then_some(end))
+    }
+
+    /// Writes and syncs the `.cleaned` files.
+    async fn copy(&mut self, group: &Group, unchanged_below: Offset, newest: &Arc<Newest>) -> Result<Segment, StoreFault> {
+        let mut output = Output::begin(self.log, group.base()).await?;
         let ends = group.segments.iter().skip(1).map(|segment| segment.base).chain([group.end]);
         for (segment, end) in group.segments.iter().zip(ends) {
             let mut source = self.source(segment, end).await?;
-            has_layout = source.has_layout();
             while let Some(batch) = self.next(&mut source).await? {
-                match self.decoder.left_of(&batch, newest, &self.order.terms).await? {
+                let is_unchanged = batch.header().base_offset < unchanged_below;
+                match if is_unchanged { Left::Whole } else { self.decoder.left_of(&batch, newest, &self.order.terms).await? } {
                     Left::Whole => self.push(&mut output, batch).await?,
-                    Left::Nothing => is_same = false,
-                    Left::Some(reduced) => {
-                        is_same = false;
-                        self.push(&mut output, reduced).await?;
-                    }
+                    Left::Nothing => {}
+                    Left::Some(reduced) => self.push(&mut output, reduced).await?,
                 }
             }
         }
         output.set_end(group.end);
-        // A segment that Kafka or an older release compacted is replaced once, to record its gaps.
-        if is_same && (has_layout || !output.has_layout()) {
-            return Ok(None);
-        }
-        output.finish().await.map(Some)
+        output.finish().await
     }
 
     async fn push(&mut self, output: &mut Output<'_>, batch: Batch) -> Result<(), StoreFault> {
@@ -237,7 +243,9 @@ impl Cleaner<'_> {
         let layout = Layout::open(&self.log.dir.fs, folder, base).await;
         let layout = layout.map_err(|error| self.failed("opening", &Kind::Layout.path(folder, base), &error))?;
         let span = self.log.state().segments().ok_or(StoreFault::Gone)?.span(segment, end);
-        Ok(Cursor::new(self.open(base).await?, layout, span, CHUNK_BYTES))
+        let mut cursor = Cursor::new(self.open(base).await?, layout, span, CHUNK_BYTES);
+        cursor.window().set_pacer(self.log.permits().pacer());
+        Ok(cursor)
     }
 
     /// The next batch of a segment, verified: nothing corrupt is copied.

@@ -52,10 +52,24 @@ impl<'a> Output<'a> {
         self.end = batch.header().next_offset();
         self.tail.note(&mut self.segment, batch.header(), position, self.log.cx.options.index_interval_bytes);
         self.pieces.extend(batch.pieces().cloned());
-        if self.segment.bytes - self.written >= CHUNK_BYTES as u64 {
-            self.flush().await?;
+        let (from, pacer) = (self.written, self.log.permits().pacer());
+        let (len, step) = (self.segment.bytes - from, pacer.step_bytes());
+        if len < step.unwrap_or(u64::MAX).min(CHUNK_BYTES as u64) {
+            return Ok(());
         }
-        Ok(())
+        self.flush().await?;
+        // One sync of the whole copy would fill the disk's queue.
+        if step.is_none() {
+            self.file.start_writeback(from, len);
+            return Ok(());
+        }
+        let _step = pacer.admit(len).await;
+        self.sync(Kind::Log, &self.file).await
+    }
+
+    async fn sync(&self, kind: Kind, file: &AnyFile) -> Result<(), StoreFault> {
+        let path = cleaned_path(kind, &self.log.folder, self.base);
+        sync_file(file).await.map_err(|error| self.log.dir.take_offline(format!("syncing {path}: {error}")))
     }
 
     async fn flush(&mut self) -> Result<(), StoreFault> {
@@ -82,10 +96,6 @@ impl<'a> Output<'a> {
         self.layout.note_end(&self.segment, &self.tail, self.end, next_base);
     }
 
-    pub(super) fn has_layout(&self) -> bool {
-        !self.layout.is_empty() || self.layout_file.is_some()
-    }
-
     /// Makes the segment and its indexes durable.
     pub(super) async fn finish(mut self) -> Result<Segment, StoreFault> {
         self.flush().await?;
@@ -102,8 +112,7 @@ impl<'a> Output<'a> {
             files.push((kind, made.await.map_err(|error| self.log.dir.fault("writing", &path, &error))?));
         }
         for (kind, file) in files {
-            let path = cleaned_path(kind, &self.log.folder, self.base);
-            sync_file(&file).await.map_err(|error| self.log.dir.take_offline(format!("syncing {path}: {error}")))?;
+            self.sync(kind, &file).await?;
         }
         Ok(self.segment)
     }

@@ -10,6 +10,7 @@ impl Counter {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
+    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the metrics page reads it"))]
     pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

@@ -14,6 +14,10 @@ use klamm_core::store::StoreFault;
 use klamm_core::store::op::Stored;
 use klamm_core::wire::batch::Batch;
 use std::io;
+use std::ops::Range;
+
+/// Writeback of a segment begins in steps of this size.
+const WRITEBACK_BYTES: u64 = 128 << 10;
 
 impl Log {
     /// Writes a run of appends, with one call if possible.
@@ -78,7 +82,18 @@ impl Log {
         self.stage((base, position), &pieces);
         let headers = run.iter().flat_map(|append| &append.batches).map(Batch::header);
         self.update(|segments| segments.append(headers, self.cx.options.index_interval_bytes));
+        self.on_written(&file, position..position + run.iter().map(|append| append.op.bytes()).sum::<u64>());
         Ok(ends)
+    }
+
+    /// Starts the writeback of appends that the journal commits. Otherwise a checkpoint would write a minute of them at once, while the log's
+    /// commits wait for it.
+    fn on_written(&self, file: &AnyFile, bytes: Range<u64>) {
+        self.cx.pacer().on_appended(bytes.end - bytes.start);
+        let [from, until] = [bytes.start, bytes.end].map(|position| position - position % WRITEBACK_BYTES);
+        if from < until && self.staging().staged_bytes().is_some() {
+            file.start_writeback(from, until - from);
+        }
     }
 
     /// Changes the segments of a log that the writer has found open.
@@ -147,6 +162,7 @@ impl Log {
             }
             self.update(|segments| segments.mark_index_written(kind));
         }
+        self.update(|segments| segments.trim_indexes(self.cx.options.index_run));
         Ok(())
     }
 

@@ -4,12 +4,13 @@ use crate::store::completions::{Completions, Operation};
 use crate::store::directory::Dir;
 use crate::store::journal::StagingLimits;
 use crate::store::options::Options;
+use crate::store::pacer::Pacer;
 use crate::store::permits::Permits;
 use crate::store::segment::cache::OpenFiles;
 use crate::store::segment::decode::Decoding;
 use crate::store::tasks::Spawner;
 use klamm_core::store::op::Outcome;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 pub(crate) struct DirContext {
     pub(crate) dir: Arc<Dir>,
@@ -21,12 +22,28 @@ pub(crate) struct DirContext {
     pub(crate) decoding: Decoding,
     pub(crate) staging: StagingLimits,
     pub(crate) completions: Completions,
+    salt: OnceLock<u64>,
 }
 
 impl DirContext {
     pub(crate) fn new(dir: Arc<Dir>, options: Options, files: OpenFiles, permits: Permits, spawner: Spawner) -> Arc<Self> {
         let (decoding, staging, completions) = (Decoding::new(&dir.fs), StagingLimits::new(), Completions::default());
-        Arc::new(Self { dir, options, files, permits, metadata_permits: Permits::new(0), spawner, decoding, staging, completions })
+        let (permits, metadata_permits, salt) = (permits.paced(&dir.fs), Permits::new(0), OnceLock::new());
+        Arc::new(Self { dir, options, files, permits, metadata_permits, spawner, decoding, staging, completions, salt })
+    }
+
+    pub(crate) fn set_salt(&self, salt: u64) {
+        self.salt.get_or_init(|| salt);
+    }
+
+    /// A number that clients cannot predict.
+    pub(crate) fn salt(&self) -> u64 {
+        self.salt.get().copied().unwrap_or_default()
+    }
+
+    /// The pacer of the data logs.
+    pub(crate) fn pacer(&self) -> &Pacer {
+        self.permits.pacer()
     }
 
     /// The metadata log has its own, so that it never waits behind data logs.

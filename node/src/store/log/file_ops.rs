@@ -119,7 +119,12 @@ impl Log {
                 }
                 saved
             }
-            Change::Remove { .. } => apply(&self.dir, change).await,
+            Change::Remove { path } => {
+                let snapshot = snapshot_at(path);
+                let removed = apply(&self.dir, change).await?;
+                snapshot.zip(self.state().segments_mut()).into_iter().for_each(|(at, segments)| segments.remove_snapshot(at));
+                Ok(removed)
+            }
             Change::DeleteSegments { bases, first_kept } => {
                 let snapshots = self.state().segments_mut().map(|segments| segments.take_snapshots_below(*first_kept)).unwrap_or_default();
                 raise_starts(&self.dir, [(self.folder.clone(), *first_kept)].into()).await?;

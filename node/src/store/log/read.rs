@@ -8,7 +8,7 @@ use crate::store::format::names::Kind;
 use crate::store::permits::Activity;
 use crate::store::segment::cursor::{Cursor, Span};
 use crate::store::segment::decode::Decoder;
-use crate::store::segment::index::{TIME_ENTRY, TimeEntry, search};
+use crate::store::segment::index::{TIME_ENTRY, Tail, TimeEntry, search};
 use crate::store::segment::layout::{Layout, if_found};
 use crate::store::segment::segments::Segments;
 use crate::store::segment::window::Unreadable;
@@ -163,7 +163,7 @@ async fn locate(log: &Log, from: Offset, until: Offset, max_bytes: u32) -> Resul
             return Ok(None);
         }
         let position = cursor.position();
-        let next = extend(&mut cursor, &view, header, until, max_bytes).await.map_err(failed)?;
+        let next = extend(log, &mut cursor, &view, header, until, max_bytes).await.map_err(failed)?;
         let len = u32::try_from(cursor.position() - position).expect("bounded by u32, or by one batch");
         let region = Region { log: log.id, segment: view.segment.base, version: view.version, position, len };
         return Ok(Some(Located { region, first: header.base_offset, next }));
@@ -176,7 +176,7 @@ async fn open(log: &Log, view: &View, offset: Offset) -> Result<Cursor, Unreadab
     let file = log.cx.files.get(log.id, base, Kind::Log).await.map_err(Unreadable::Io)?;
     let layout = if view.span.has_gaps { open_index(log, view, Kind::Layout).await? } else { None };
     let mut cursor = Cursor::new(file, Layout::new(base, layout), view.span.clone(), WALK_BYTES);
-    if let Some(entries) = in_tail(log, view, |segments| segments.tail().floors(offset)) {
+    if let Some(entries) = in_tail(log, view, |tail| tail.has_floors(offset).then(|| tail.floors(offset))) {
         for entry in entries {
             if cursor.jump(entry).await?.is_some() {
                 break;
@@ -219,13 +219,20 @@ pub(crate) async fn boundary_below(log: &Log, offset: Offset) -> Result<(u64, Of
 }
 
 /// Moves the cursor past `header` and the batches that fit into the same region. Returns the offset at which the next read continues.
-async fn extend(cursor: &mut Cursor, view: &View, mut header: BatchHeader, until: Offset, max_bytes: u32) -> Result<Offset, Unreadable> {
+async fn extend(
+    log: &Log,
+    cursor: &mut Cursor,
+    view: &View,
+    mut header: BatchHeader,
+    until: Offset,
+    max_bytes: u32,
+) -> Result<Offset, Unreadable> {
     let start = cursor.position();
     let limit = (start + u64::from(max_bytes)).min(view.segment.bytes);
     let (file, len) = (cursor.window().file(), usize::try_from(limit - start).expect("at most max_bytes"));
     // One read from the disk, instead of one for each header.
-    if len > WALK_BYTES && !file.is_warm(start, len) {
-        file.warm(start, len).await.map_err(Unreadable::Io)?;
+    if len > WALK_BYTES {
+        log.permits().pacer().warm(file, start, len).await.map_err(Unreadable::Io)?;
     }
     loop {
         cursor.skip(&header);
@@ -241,11 +248,11 @@ async fn extend(cursor: &mut Cursor, view: &View, mut header: BatchHeader, until
     }
 }
 
-/// Asks the indexes in memory, if the segment is still the active one.
-fn in_tail<T>(log: &Log, view: &View, ask: impl FnOnce(&Segments) -> T) -> Option<T> {
+/// Asks the ends of the indexes, which are in memory while the segment is the active one.
+fn in_tail<T>(log: &Log, view: &View, ask: impl FnOnce(&Tail) -> Option<T>) -> Option<T> {
     let state = log.state();
     let segments = state.segments()?;
-    (segments.active().base == view.segment.base).then(|| ask(segments))
+    (segments.active().base == view.segment.base).then(|| ask(segments.tail()))?
 }
 
 async fn load_region(log: &Log, located: &Located) -> Result<Vec<Batch>, Failed> {
@@ -291,7 +298,7 @@ async fn find_time_in(log: &Log, view: &View, time: Timestamp, from: Offset, unt
 /// next entry confirm it.
 async fn floor_time(log: &Log, view: &View, time: Timestamp) -> Result<Offset, Unreadable> {
     let base = view.segment.base;
-    let entry = match in_tail(log, view, |segments| segments.tail().floor_time(time)) {
+    let entry = match in_tail(log, view, |tail| tail.has_floor_time(time).then(|| tail.floor_time(time))) {
         Some(entry) => entry,
         None => {
             let Some(index) = open_index(log, view, Kind::Times).await? else { return Ok(base) };

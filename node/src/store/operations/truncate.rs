@@ -116,7 +116,11 @@ async fn truncate_segment(log: &Log, segment: &Segment, position: u64, to: Offse
         })
         .await
         .map_err(failed)?;
-        file.set_len(entries * size as u64).await.map_err(failed)?;
+        if file.size().await.map_err(failed)? > entries * size as u64 {
+            file.set_len(entries * size as u64).await.map_err(failed)?;
+            // Recovery relies on the entries below the synced end, which will pass these offsets again.
+            sync_file(&file).await.map_err(failed)?;
+        }
     }
     let file = log.cx.files.get(log.id, segment.base, Kind::Log).await.map_err(failed)?;
     file.set_len(position).await.map_err(failed)?;

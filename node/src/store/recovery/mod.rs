@@ -97,20 +97,32 @@ pub(crate) struct Loaded {
 /// # Errors
 /// `Damaged`; `Offline` where the directory cannot be worked with; `Full` where the log has no segment, and there is no room for one.
 pub(crate) async fn load(dir: &Dir, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
-    let how = match how {
-        How::Scan { .. } if mutant!(TornTailKept) => How::Trust { point: Offset::ZERO },
-        how @ (How::Scan { .. } | How::Trust { .. } | How::Truncated) => how,
-    };
-    let (interval, index_run) = (options.index_interval_bytes, options.index_run);
-    let mut loader =
-        Loader { dir, folder, how, interval, index_run, compacted: None, saved_epochs: None, unsynced: Vec::new(), changed: false };
-    loader.run(start).await
+    let mut loader = Loader::new(dir, folder, how, options);
+    match loader.run(start).await {
+        // An index may have misled it.
+        Err(StoreFault::Damaged { .. }) if loader.skip == Skip::Done => scan_whole(dir, folder, how.point(), start, options).await,
+        loaded => loaded,
+    }
+}
+
+/// As `load` with `How::Scan`, but it relies on no index of the segments that it scans.
+async fn scan_whole(dir: &Dir, folder: &str, point: Offset, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
+    Loader { skip: Skip::Forbidden, ..Loader::new(dir, folder, How::Scan { point }, options) }.run(start).await
+}
+
+/// Whether a scan skips the synced part of the last segment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Skip {
+    Allowed,
+    Done,
+    Forbidden,
 }
 
 struct Loader<'a> {
     dir: &'a Dir,
     folder: &'a str,
     how: How,
+    skip: Skip,
     interval: u64,
     index_run: usize,
     /// What compaction has done to the log.
@@ -123,7 +135,16 @@ struct Loader<'a> {
     changed: bool,
 }
 
-impl Loader<'_> {
+impl<'a> Loader<'a> {
+    fn new(dir: &'a Dir, folder: &'a str, how: How, options: &Options) -> Self {
+        let how = match how {
+            How::Scan { .. } if mutant!(TornTailKept) => How::Trust { point: Offset::ZERO },
+            how @ (How::Scan { .. } | How::Trust { .. } | How::Truncated) => how,
+        };
+        let (interval, index_run, skip) = (options.index_interval_bytes, options.index_run, Skip::Allowed);
+        Self { dir, folder, how, skip, interval, index_run, compacted: None, saved_epochs: None, unsynced: Vec::new(), changed: false }
+    }
+
     async fn run(&mut self, start: Offset) -> Result<Loaded, StoreFault> {
         let mut inventory = self.inventory().await?;
         if inventory.has_compacted_file {
@@ -150,10 +171,10 @@ impl Loader<'_> {
         let (mut walks, mut replay) = match self.how {
             How::Trust { .. } | How::Truncated => (self.trust(&inventory).await?, None),
             How::Scan { point } => {
-                let (walks, replay) = self.scan(&mut inventory, point).await?;
+                let scanned = self.scan(&mut inventory, point).await?;
                 // The crash may have come before the last changes of names were durable.
                 self.changed = true;
-                (walks, Some(replay))
+                scanned
             }
         };
         let synced = self.synced();
@@ -289,17 +310,22 @@ impl Loader<'_> {
         Ok(walks)
     }
 
-    /// Checks every batch from the segment that holds `point` on, and cuts the log before the first bad one.
-    async fn scan(&mut self, inventory: &mut Inventory, point: Offset) -> Result<(Vec<Walk>, Replay), StoreFault> {
+    /// Checks every batch from the segment that holds `point` on, and cuts the log before the first bad one. If that is the last segment, it may
+    /// begin near a synced producer snapshot instead, and then leaves the replay to the caller.
+    async fn scan(&mut self, inventory: &mut Inventory, point: Offset) -> Result<(Vec<Walk>, Option<Replay>), StoreFault> {
         let first = *inventory.logs.keys().next().expect("a log has a segment");
         let from = inventory.logs.range(..=point).next_back().map_or(first, |(base, _)| *base);
         let mut walks = self.sealed(inventory, ..from).await?;
-        let mut replay = self.replay_below(inventory, from).await?;
+        let mut resumed = self.skip_synced(inventory, from).await?;
+        let mut replay = if resumed.is_some() { None } else { Some(self.replay_below(inventory, from).await?) };
         let (mut next, synced) = (from, self.synced());
         let scanned: Vec<(Offset, u64)> = inventory.logs.range(from..).map(|(base, bytes)| (*base, *bytes)).collect();
         for (at, (base, bytes)) in scanned.iter().copied().enumerate() {
-            let mut cursor = self.cursor(inventory, base, bytes, SCAN_BYTES).await?;
-            let mut walk = walk(Walk::empty(base), &mut cursor, self.rules(true), Some(&mut replay)).await;
+            let (mut cursor, begun) = match resumed.take() {
+                Some(resumed) => resumed,
+                None => (self.cursor(inventory, base, bytes, SCAN_BYTES).await?, Walk::empty(base)),
+            };
+            let mut walk = walk(begun, &mut cursor, self.rules(true), replay.as_mut()).await;
             self.unsynced.push(cursor.window().file().clone());
             next = walk.next;
             if let Some(stop) = &walk.stopped
@@ -342,7 +368,7 @@ impl Loader<'_> {
                 break;
             }
         }
-        replay.reach(next);
+        replay.iter_mut().for_each(|replay| replay.reach(next));
         Ok((walks, replay))
     }
 
@@ -615,7 +641,9 @@ impl Loader<'_> {
         let Replay { producers, taken: snapshot, .. } = replay;
         let (has_gaps, cleaned) = self.compacted.map_or((false, Offset::ZERO), |compacted| (true, compacted.clean_below));
         let recovered = Recovered { start, end, segments, epochs, epochs_saved, producers, has_gaps, cleaned, snapshot };
-        Ok(Loaded { segments: Segments::recovered(&recovered, tail, inventory.snapshots.clone(), self.compacted), recovered })
+        let mut segments = Segments::recovered(&recovered, tail, inventory.snapshots.clone(), self.compacted);
+        segments.trim_indexes(self.index_run);
+        Ok(Loaded { segments, recovered })
     }
 
     /// Syncs and closes the files that were scanned or written so far.

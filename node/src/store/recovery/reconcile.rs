@@ -74,7 +74,7 @@ pub(crate) async fn load(dir: &Dir, folder: &str, how: How, start: Offset, optio
         Err(StoreFault::Damaged { .. }) if is_trusted => {}
         Ok(_) | Err(_) => return loaded,
     }
-    super::load(dir, folder, How::Scan { point }, start, options).await
+    super::scan_whole(dir, folder, point, start, options).await
 }
 
 fn has_wrong_epoch(log: &Recovered, bound: &Bound) -> bool {

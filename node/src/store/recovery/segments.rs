@@ -1,7 +1,7 @@
 //! Opens segments without a scan. Their indexes say where to look, and the batches there must confirm them.
 
 use super::walk::{Walk, walk};
-use super::{How, Loader, WALK_BYTES, damaged};
+use super::{How, Loader, SCAN_BYTES, Skip, WALK_BYTES, damaged};
 use crate::store::format::inventory::Inventory;
 use crate::store::format::io::{LARGE_BYTES, read_at_most, read_small};
 use crate::store::format::names::Kind;
@@ -22,6 +22,8 @@ use tracing::warn;
 
 /// A lookup by index reads this much at a time.
 pub(super) const LOOKUP_BYTES: usize = 8 << 10;
+/// A scan skips no less than so many runs of index entries cover: 1 MiB by default.
+const SKIPPED_RUNS_MIN: u64 = 4;
 
 impl Loader<'_> {
     /// A cursor over the first `bytes` bytes of a segment.
@@ -107,6 +109,26 @@ impl Loader<'_> {
         Ok(walked)
     }
 
+    /// After a crash, a walk through the segment at `base` that has got to shortly before its last synced producer snapshot. `None` unless it is the
+    /// last segment, has no gaps, and its indexes lead far enough to be worth it.
+    pub(super) async fn skip_synced(&mut self, inventory: &Inventory, base: Offset) -> Result<Option<(Cursor, Walk)>, StoreFault> {
+        let snapshot = inventory.snapshots.range(..=self.synced()).next_back().filter(|at| **at > base);
+        let is_simple = inventory.base_after(base).is_none() && !inventory.indexes.contains(&(base, Kind::Layout));
+        let Some(limit) = snapshot.filter(|_| is_simple && self.skip == Skip::Allowed) else { return Ok(None) };
+        let read = async |kind: Kind| read_small(&self.dir.fs, &kind.path(self.folder, base)).await.ok().flatten().unwrap_or_default();
+        let tail = Tail::decode_below(base, &read(Kind::Offsets).await, &read(Kind::Times).await, *limit);
+        let (bytes, least) = (inventory.logs[&base], SKIPPED_RUNS_MIN * self.index_run as u64 * self.interval);
+        if tail.offsets.last().is_none_or(|last| !(least..bytes).contains(&last.position.into())) {
+            return Ok(None);
+        }
+        let mut cursor = self.cursor(inventory, base, bytes, LOOKUP_BYTES).await?;
+        self.skip = Skip::Done;
+        let Some(walk) = self.resume(&mut cursor, base, bytes, tail).await? else { return Ok(None) };
+        probe!("recovery skips the synced part of a segment");
+        cursor.window().set_chunk(SCAN_BYTES);
+        Ok(Some((cursor, walk)))
+    }
+
     /// The state of a walk after the last batch in the offset index; `None` if the batches contradict the indexes.
     async fn resume(&self, cursor: &mut Cursor, base: Offset, bytes: u64, mut tail: Tail) -> Result<Option<Walk>, StoreFault> {
         let (Some(entry), Some(time)) = (tail.offsets.last().copied(), tail.times.last().copied()) else {
@@ -114,7 +136,7 @@ impl Loader<'_> {
         };
         let first = cursor.window().header(0).await.map_err(|why| damaged(base, why))?;
         let mut segment = as_indexed(base, bytes, first.max_timestamp, time);
-        let within = if matches!(self.how, How::Truncated) { bytes } else { NEWEST_WITHIN_BYTES };
+        let within = if matches!(self.how, How::Trust { .. }) { NEWEST_WITHIN_BYTES } else { bytes };
         if !self.confirm_newest(cursor, &mut segment, entry.position.into(), within).await? {
             return Ok(None);
         }
@@ -132,7 +154,7 @@ impl Loader<'_> {
         last_position: u64,
         within: u64,
     ) -> Result<bool, StoreFault> {
-        if mutant!(TimeIndexTrusted) || mutant!(TimeIndexStale) {
+        if mutant!(TimeIndexTrusted) || mutant!(TimeIndexStale) || (mutant!(TornTimeIndexTrusted) && self.skip == Skip::Done) {
             return Ok(true);
         }
         let Segment { base, bytes, max_timestamp, max_timestamp_offset: named, .. } = *segment;

@@ -2,6 +2,7 @@
 
 use super::retired::{Retired, SegmentId, SpacePolicy, segment_of};
 use crate::store::format::names::Kind;
+use crate::store::pacer::Pacer;
 use crate::store::permits::{Activity, Permits};
 use crate::store::tasks::lock;
 use crate::sys::descriptors::{self, FileCache};
@@ -89,8 +90,9 @@ impl<F: Fs> Files<F> {
     }
 
     /// Waits until one more connection may wait for the disk that holds `region`.
-    pub(crate) async fn warm_permit(&self, region: Region) -> Option<OwnedSemaphorePermit> {
-        self.0.permit(region.log, Activity::Warm).await
+    pub(crate) async fn warm_permit(&self, region: Region) -> Option<(OwnedSemaphorePermit, Arc<Pacer>)> {
+        let permits = lock(&self.0.0).places.get(&region.log)?.permits.clone();
+        Some((permits.acquire(Activity::Warm).await, Arc::clone(permits.pacer())))
     }
 }
 

@@ -1,13 +1,14 @@
 //! The offset index and the time index of a segment, in Kafka's formats: sparse, rising, one entry about every `index.interval.bytes`.
 //!
 //! An offset entry is (last offset of a batch, position where that batch begins); a time entry is (largest time so far, last offset of the batch that brought it).
-//! The active segment's indexes live in memory and are written in steps; those of sealed segments are searched in their files.
+//! The active segment's indexes are written in steps, and their ends stay in memory. Everything else is searched in the files.
 
 use crate::store::format::names::Kind;
 use crate::sys::fs::AnyFile;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
+use klamm_core::mutant;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::BatchHeader;
 use std::io;
@@ -18,6 +19,8 @@ pub(crate) const OFFSET_ENTRY: usize = 8;
 pub(crate) const TIME_ENTRY: usize = 12;
 /// How many offset entries a lookup tries before it starts at the beginning of the segment.
 pub(crate) const FLOORS: usize = 3;
+/// How many runs of written entries stay in memory, for the readers near the end of the log.
+const RUNS_KEPT: usize = 4;
 /// A search reads single entries until so few are left, and then those at once.
 const BLOCK_ENTRIES: u64 = 512;
 
@@ -65,25 +68,25 @@ pub(crate) fn relative(base: Offset, offset: Offset) -> u32 {
     u32::try_from(relative).expect("checked above")
 }
 
-/// The indexes of one segment in memory.
+/// The indexes of one segment in memory: all of them until they are trimmed, and then their ends.
 #[derive(Clone, Debug)]
 pub(crate) struct Tail {
     base: Offset,
-    /// All offset entries.
     pub(crate) offsets: Vec<OffsetEntry>,
-    /// All time entries.
     pub(crate) times: Vec<TimeEntry>,
     /// How many of `offsets` are in the file.
     offsets_written: usize,
     /// How many of `times` are in the file.
     times_written: usize,
+    /// How many entries precede `offsets` and `times`, and are only in the files.
+    trimmed: [usize; 2],
     bytes_since_entry: u64,
 }
 
 impl Tail {
     /// Of an empty segment.
     pub(crate) fn new(base: Offset) -> Self {
-        Self { base, offsets: Vec::new(), times: Vec::new(), offsets_written: 0, times_written: 0, bytes_since_entry: 0 }
+        Self { base, offsets: Vec::new(), times: Vec::new(), offsets_written: 0, times_written: 0, trimmed: [0, 0], bytes_since_entry: 0 }
     }
 
     /// As the files have it. `None` where they contradict themselves or a segment of `bytes` bytes.
@@ -110,6 +113,33 @@ impl Tail {
         }
         (tail.offsets_written, tail.times_written) = (tail.offsets.len(), tail.times.len());
         Some(tail)
+    }
+
+    /// What index files that a crash may have torn say for certain about the offsets below `limit`: their rising beginnings, up to the last time
+    /// entry there. The batch that it names may be followed by later timestamps, whose entries were lost.
+    pub(crate) fn decode_below(base: Offset, offsets: &[u8], times: &[u8], limit: Offset) -> Self {
+        let mut tail = Self::new(base);
+        for entry in times.chunks_exact(TIME_ENTRY).map(TimeEntry::decode) {
+            let rises = tail.times.last().is_none_or(|last| last.time < entry.time && last.relative < entry.relative);
+            if !rises || base.plus(entry.relative.into()) >= limit {
+                break;
+            }
+            tail.times.push(entry);
+        }
+        for entry in offsets.chunks_exact(OFFSET_ENTRY).map(OffsetEntry::decode) {
+            let rises = tail.offsets.last().is_none_or(|last| last.relative < entry.relative && last.position < entry.position);
+            if !rises || tail.times.last().is_none_or(|newest| entry.relative > newest.relative && !mutant!(TornTimeIndexTrusted)) {
+                break;
+            }
+            tail.offsets.push(entry);
+        }
+        tail
+    }
+
+    /// Frees the written entries, except for the last few runs of `run` entries.
+    pub(crate) fn trim(&mut self, run: usize) {
+        self.trimmed[0] += trim(&mut self.offsets, &mut self.offsets_written, RUNS_KEPT * run.max(1));
+        self.trimmed[1] += trim(&mut self.times, &mut self.times_written, RUNS_KEPT * run.max(1));
     }
 
     /// Takes in the batch at `position`: its segment's times and size, and an entry when one is due.
@@ -155,6 +185,7 @@ impl Tail {
 
     /// Notes that both files are to be written again.
     pub(crate) fn mark_unwritten(&mut self) {
+        assert_eq!(self.trimmed, [0, 0], "only whole indexes are written again");
         (self.times_written, self.offsets_written) = (0, 0);
     }
 
@@ -165,7 +196,7 @@ impl Tail {
             bytes.put_i64(entry.time.0);
             bytes.put_u32(entry.relative);
         }
-        ((self.times_written * TIME_ENTRY) as u64, bytes.freeze())
+        (((self.trimmed[1] + self.times_written) * TIME_ENTRY) as u64, bytes.freeze())
     }
 
     /// The bytes of the offset entries that are not yet written, and where they go.
@@ -175,7 +206,17 @@ impl Tail {
             bytes.put_u32(entry.relative);
             bytes.put_u32(entry.position);
         }
-        ((self.offsets_written * OFFSET_ENTRY) as u64, bytes.freeze())
+        (((self.trimmed[0] + self.offsets_written) * OFFSET_ENTRY) as u64, bytes.freeze())
+    }
+
+    /// Whether the result of `floors` is in memory.
+    pub(crate) fn has_floors(&self, offset: Offset) -> bool {
+        self.trimmed[0] == 0 || self.offsets[FLOORS - 1].is_below(self.base, offset)
+    }
+
+    /// Whether the result of `floor_time` is in memory.
+    pub(crate) fn has_floor_time(&self, time: Timestamp) -> bool {
+        self.trimmed[1] == 0 || self.times[0].time < time
     }
 
     /// The last few entries whose batches end at or below `offset`, nearest first.
@@ -188,6 +229,17 @@ impl Tail {
     pub(crate) fn floor_time(&self, time: Timestamp) -> Option<TimeEntry> {
         self.times[..self.times.partition_point(|entry| entry.time < time)].last().copied()
     }
+}
+
+/// Removes all but `kept` of the `written` entries at the front, once there are twice as many. Returns how many it has removed.
+fn trim<T>(entries: &mut Vec<T>, written: &mut usize, kept: usize) -> usize {
+    if *written < 2 * kept {
+        return 0;
+    }
+    let removed = std::mem::replace(written, kept) - kept;
+    entries.drain(..removed);
+    entries.shrink_to(4 * kept);
+    removed
 }
 
 /// Takes a batch at `position` into its segment's times.
@@ -222,4 +274,54 @@ pub(crate) async fn search(file: &AnyFile, size: usize, holds: impl Fn(&[u8]) ->
         (low, last) = (low + 1, Some(block.slice_ref(entry)));
     }
     Ok((low, last))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::contract::batch;
+
+    /// Indexes `count` batches of one record, whose timestamps are 1000 plus their offsets. Returns the files too.
+    fn indexed(count: i64, run: Option<usize>) -> (Tail, Vec<u8>, Vec<u8>) {
+        let (mut tail, mut segment, mut files) = (Tail::new(Offset::ZERO), Segment::empty(Offset::ZERO), [Vec::new(), Vec::new()]);
+        for at in 0..count {
+            let position = segment.bytes;
+            tail.note(&mut segment, batch(at, 1, 1, 1000 + at, 1).header(), position, 0);
+            for (file, (position, bytes)) in files.iter_mut().zip([tail.unwritten_offsets(), tail.unwritten_times()]) {
+                assert_eq!(position, file.len() as u64);
+                file.extend_from_slice(&bytes);
+            }
+            [Kind::Offsets, Kind::Times].into_iter().for_each(|kind| tail.mark_written(kind));
+            run.into_iter().for_each(|run| tail.trim(run));
+        }
+        let [offsets, times] = files;
+        (tail, offsets, times)
+    }
+
+    #[test]
+    fn a_trimmed_tail_is_small_writes_the_same_files_and_knows_what_it_lacks() {
+        let ((whole, offsets, times), trimmed) = (indexed(500, None), indexed(500, Some(2)));
+        assert!((trimmed.1, trimmed.2) == (offsets, times));
+        let tail = trimmed.0;
+        assert!(tail.offsets.len() < 16 && tail.times.len() < 16 && tail.has_floors(Offset(499)) && tail.has_floor_time(Timestamp(1499)));
+        for (offset, time) in (0..510).map(|at| (Offset(at), Timestamp(1000 + at))) {
+            assert!(!tail.has_floors(offset) || tail.floors(offset) == whole.floors(offset));
+            assert!(!tail.has_floor_time(time) || tail.floor_time(time) == whole.floor_time(time));
+        }
+    }
+
+    #[test]
+    fn torn_indexes_are_used_only_as_far_as_both_reach() {
+        let (_, offsets, times) = indexed(100, None);
+        let ends = |offsets: &[u8], times: &[u8]| {
+            let tail = Tail::decode_below(Offset::ZERO, offsets, times, Offset(80));
+            (tail.offsets.last().map(|it| it.relative), tail.times.last().map(|it| it.relative))
+        };
+        let with_hole = |file: &[u8], at: usize| [&file[..at], &[0; 24], &file[at + 24..]].concat();
+        assert_eq!(ends(&offsets, &times), (Some(79), Some(79)));
+        assert_eq!(ends(&offsets, &times[..10 * TIME_ENTRY + 5]), (Some(10), Some(10)));
+        assert_eq!(ends(&offsets, &with_hole(&times, 20 * TIME_ENTRY)), (Some(20), Some(20)));
+        assert_eq!(ends(&with_hole(&offsets, 30 * OFFSET_ENTRY), &times), (Some(30), Some(79)));
+        assert_eq!(ends(&offsets, &[]), (None, None));
+    }
 }

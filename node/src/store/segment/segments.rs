@@ -200,6 +200,10 @@ impl Segments {
         self.tail.mark_written(kind);
     }
 
+    pub(crate) fn trim_indexes(&mut self, index_run: usize) {
+        self.tail.trim(index_run);
+    }
+
     /// Seals the active segment. The file of the next one has been created.
     pub(crate) fn roll(&mut self, at: Offset) {
         // A round may have taken its files meanwhile, as those of the active segment. That round does not move the recovery point past it.
@@ -232,6 +236,10 @@ impl Segments {
 
     pub(crate) fn add_snapshot(&mut self, at: Offset) {
         self.snapshots.insert(at);
+    }
+
+    pub(crate) fn remove_snapshot(&mut self, at: Offset) {
+        self.snapshots.remove(&at);
     }
 
     pub(crate) fn take_snapshots_below(&mut self, offset: Offset) -> SortedSet<Offset> {

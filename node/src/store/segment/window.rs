@@ -1,11 +1,13 @@
 //! Iterates over the batch headers of a segment file, reading in chunks. Records are read only to verify a checksum.
 
+use crate::store::pacer::Pacer;
 use crate::sys::fs::AnyFile;
 use bytes::Bytes;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::wire::batch::{BadBatch, Batch, BatchHeader, CRC_FROM, HEADER_BYTES};
 use std::fmt;
 use std::io;
+use std::sync::Arc;
 
 /// A checksum of a larger batch is taken piece by piece.
 const PIECE_BYTES: usize = 1 << 20;
@@ -49,12 +51,18 @@ pub(crate) struct Window {
     limit: u64,
     at: u64,
     bytes: Bytes,
+    pacer: Option<Arc<Pacer>>,
 }
 
 impl Window {
     /// Over the first `limit` bytes, reading `chunk` bytes at a time.
     pub(crate) fn new(file: AnyFile, limit: u64, chunk: usize) -> Self {
-        Self { file, chunk, limit, at: 0, bytes: Bytes::new() }
+        Self { file, chunk, limit, at: 0, bytes: Bytes::new(), pacer: None }
+    }
+
+    /// Makes its reads from the disk yield to commits.
+    pub(crate) fn set_pacer(&mut self, pacer: &Arc<Pacer>) {
+        self.pacer = Some(Arc::clone(pacer));
     }
 
     pub(crate) fn file(&self) -> &AnyFile {
@@ -119,7 +127,11 @@ impl Window {
         let end = position + len as u64;
         if position < self.at || end > self.at + self.bytes.len() as u64 {
             let rest = usize::try_from(self.limit - position).unwrap_or(usize::MAX);
-            self.bytes = self.file.read_at(position, self.chunk.max(len).min(rest)).await.map_err(Unreadable::Io)?;
+            let chunk = self.chunk.max(len).min(rest);
+            if let Some(pacer) = &self.pacer {
+                pacer.warm(&self.file, position, chunk).await.map_err(Unreadable::Io)?;
+            }
+            self.bytes = self.file.read_at(position, chunk).await.map_err(Unreadable::Io)?;
             self.at = position;
         }
         let from = usize::try_from(position - self.at).expect("within the chunk");

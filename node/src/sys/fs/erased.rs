@@ -9,6 +9,7 @@ use std::ops::Deref;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type Io<'a, T> = Boxed<'a, io::Result<T>>;
@@ -113,6 +114,7 @@ pub(crate) trait DynFs: Send + Sync {
     fn space(&self) -> Io<'_, Space>;
     fn modified<'a>(&'a self, path: &'a str) -> Boxed<'a, Option<Timestamp>>;
     fn keep_spare(&self) -> Boxed<'_, ()>;
+    fn clock(&self) -> Duration;
 }
 
 /// The methods of [`File`].
@@ -124,6 +126,8 @@ pub(crate) trait DynFile: Any + Send + Sync {
     fn size(&self) -> Io<'_, u64>;
     fn is_warm(&self, at: u64, len: usize) -> bool;
     fn warm(&self, at: u64, len: usize) -> Io<'_, ()>;
+    fn start_writeback(&self, at: u64, len: u64);
+    fn evict(&self, at: u64, len: u64);
 }
 
 struct Erased<T>(T);
@@ -168,6 +172,9 @@ impl<F: Fs> DynFs for Erased<F> {
     fn keep_spare(&self) -> Boxed<'_, ()> {
         Box::pin(self.0.keep_spare())
     }
+    fn clock(&self) -> Duration {
+        self.0.clock()
+    }
 }
 
 impl<F: File> DynFile for Erased<F> {
@@ -191,5 +198,11 @@ impl<F: File> DynFile for Erased<F> {
     }
     fn warm(&self, at: u64, len: usize) -> Io<'_, ()> {
         Box::pin(self.0.warm(at, len))
+    }
+    fn start_writeback(&self, at: u64, len: u64) {
+        self.0.start_writeback(at, len);
+    }
+    fn evict(&self, at: u64, len: u64) {
+        self.0.evict(at, len);
     }
 }

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use klamm_core::time::Timestamp;
 use std::future::Future;
 use std::io;
+use std::time::Duration;
 
 /// How a file is opened; always for reading and writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -101,6 +102,10 @@ pub trait Fs: Clone + Send + Sync + 'static {
     fn open_to_restore(&self, path: &str) -> impl Future<Output = io::Result<Self::File>> + Send {
         self.open(path, Open::Existing)
     }
+    /// A monotonic clock that times the disk's operations. While it stands still, bulk work does not yield to commits.
+    fn clock(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// A handle of an open file; the file is closed with its last clone.
@@ -121,6 +126,10 @@ pub trait File: Clone + Send + Sync + 'static {
     fn warm(&self, _at: u64, _len: usize) -> impl Future<Output = io::Result<()>> + Send {
         async { Ok(()) }
     }
+    /// A hint to begin writing these bytes to the disk. It makes nothing durable, and the next sync reports any error.
+    fn start_writeback(&self, _at: u64, _len: u64) {}
+    /// A hint to drop these bytes from the page cache, unless they are unsynced.
+    fn evict(&self, _at: u64, _len: u64) {}
     /// Its length in bytes.
     fn size(&self) -> impl Future<Output = io::Result<u64>> + Send;
 }
@@ -149,26 +158,27 @@ mod real {
     use rustix::io::{pread, pwritev};
     use std::fs::{self, OpenOptions};
     use std::io::{self, IoSlice};
+    use std::mem::MaybeUninit;
     use std::ops::ControlFlow;
     use std::os::fd::{AsFd, BorrowedFd};
     use std::path::{Path, PathBuf};
     use std::pin::pin;
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::{Arc, LazyLock};
     use std::task::{Context, Poll, Waker};
-    use std::time::{Instant, UNIX_EPOCH};
+    use std::time::{Duration, Instant, UNIX_EPOCH};
 
     /// Reads up to this size are tried in place, if the page cache has them; larger ones go to a thread at once.
     const READ_IN_PLACE_BYTES: usize = 64 << 10;
+    /// Larger writes leave the directory's other operations to another thread.
+    const WRITE_IN_PLACE_BYTES: usize = 256 << 10;
     /// A range is taken for cached by a look at one byte in so many: the kernel reads ahead, and drops, in about such steps.
     const PROBE_BYTES: usize = 128 << 10;
-    /// No page is smaller.
-    const PAGE_BYTES: usize = 4 << 10;
     /// How many pieces one `pwritev` takes (`IOV_MAX`).
     const PIECES_PER_WRITE: usize = 1024;
 
-    /// A folder of the real file system. What may wait for the disk runs on blocking threads that only its clones share. Writes into the page cache run
-    /// in place, since each log directory has a thread of its own.
+    /// A folder of the real file system. What may wait for the disk runs on blocking threads that only its clones share. Small writes into the page cache
+    /// run in place, since each log directory has threads of its own.
     #[derive(Clone, Debug)]
     pub struct Disk {
         root: PathBuf,
@@ -270,6 +280,14 @@ mod real {
         async fn wait<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
             match self {
                 Self::Shared(threads) => threads.run(work).await,
+                Self::Waiting => work(),
+            }
+        }
+
+        /// Like `wait`, for work that a client may be waiting for: it avoids the hand-off to another thread where that is possible.
+        async fn wait_here<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+            match self {
+                Self::Shared(threads) => threads.run_here(work).await,
                 Self::Waiting => work(),
             }
         }
@@ -380,6 +398,12 @@ mod real {
             time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok().map(Timestamp)
         }
 
+        #[expect(clippy::disallowed_methods, reason = "this is the clock of a real disk")]
+        fn clock(&self) -> Duration {
+            static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+            ORIGIN.elapsed()
+        }
+
         async fn keep_spare(&self) {
             if !self.spare.is_complete() {
                 let (root, spare) = (self.root.clone(), Arc::clone(&self.spare));
@@ -391,7 +415,11 @@ mod real {
 
     impl File for DiskFile {
         async fn write_at(&self, at: u64, pieces: &[Bytes]) -> io::Result<()> {
-            self.spare.retry(self.claim, || write_all(&self.file, at, pieces))
+            if pieces.iter().map(Bytes::len).sum::<usize>() <= WRITE_IN_PLACE_BYTES {
+                return self.spare.retry(self.claim, || write_all(&self.file, at, pieces));
+            }
+            let (file, spare, claim, pieces) = (Arc::clone(&self.file), Arc::clone(&self.spare), self.claim, pieces.to_vec());
+            self.from.wait_here(move || spare.retry(claim, || write_all(&file, at, &pieces))).await
         }
 
         async fn read_at(&self, at: u64, len: usize) -> io::Result<Bytes> {
@@ -425,13 +453,21 @@ mod real {
         async fn sync(&self) -> io::Result<()> {
             let (file, syncs) = (Arc::clone(&self.file), Arc::clone(&self.syncs));
             self.from
-                .wait(move || {
+                .wait_here(move || {
                     let began = Instant::now();
                     file.sync_data()?;
                     syncs.add(began.elapsed());
                     Ok(())
                 })
                 .await
+        }
+
+        fn start_writeback(&self, at: u64, len: u64) {
+            syscalls::start_writeback(self.file.as_fd(), at, len);
+        }
+
+        fn evict(&self, at: u64, len: u64) {
+            syscalls::evict(self.file.as_fd(), at, len);
         }
 
         async fn size(&self) -> io::Result<u64> {
@@ -498,18 +534,16 @@ mod real {
         Some(buffer.into())
     }
 
-    /// Brings bytes into the page cache, by one large request to the disk where it takes one, and waits for each page without copying it.
-    fn read_through(file: &fs::File, at: u64, len: usize) -> io::Result<()> {
+    /// Brings bytes into the page cache, by one large request to the disk where it takes one. Copying them costs less than a call for each page.
+    fn read_through(file: &fs::File, mut at: u64, len: usize) -> io::Result<()> {
         syscalls::prefetch(file.as_fd(), at, len);
-        let end = at + len as u64;
-        for place in (at..end).step_by(PAGE_BYTES).chain([end.saturating_sub(1)]) {
-            loop {
-                match pread(file, &mut [0], place) {
-                    Ok(0) => return Ok(()),
-                    Ok(_) => break,
-                    Err(rustix::io::Errno::INTR) => {}
-                    Err(error) => return Err(error.into()),
-                }
+        let (end, mut buffer) = (at + len as u64, [MaybeUninit::uninit(); READ_IN_PLACE_BYTES]);
+        while at < end {
+            match pread(file, &mut buffer[..READ_IN_PLACE_BYTES.min((end - at) as usize)], at) {
+                Ok(([], _)) => break,
+                Ok((read, _)) => at += read.len() as u64,
+                Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(())

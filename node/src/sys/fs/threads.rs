@@ -1,5 +1,6 @@
 //! The blocking threads of one log directory. A disk that hangs takes only these.
 
+use crate::sys::thread_pair;
 use std::cell::Cell;
 use std::fs::File;
 use std::io;
@@ -22,6 +23,8 @@ pub(super) struct Threads {
     /// Only its pool of blocking threads is used. `None` while it is dropped.
     runtime: Option<Runtime>,
     together: Arc<Semaphore>,
+    /// Each result of `occupy` holds a clone.
+    occupants: Arc<()>,
 }
 
 // Public types that hold one have these traits.
@@ -33,7 +36,7 @@ impl Threads {
         let mut builder = Builder::new_current_thread();
         builder.max_blocking_threads(THREADS_MAX).thread_name("disk").on_thread_start(|| MAY_BLOCK.set(true));
         let runtime = builder.build().expect("a runtime without drivers takes no resources");
-        Self { runtime: Some(runtime), together: Arc::new(Semaphore::new(TOGETHER_MAX)) }
+        Self { runtime: Some(runtime), together: Arc::new(Semaphore::new(TOGETHER_MAX)), occupants: Arc::default() }
     }
 
     fn runtime(&self) -> &Runtime {
@@ -46,6 +49,15 @@ impl Threads {
         tokio::task::unconstrained(self.runtime().spawn_blocking(work)).await.unwrap_or_else(|lost| Err(io::Error::other(lost)))
     }
 
+    /// Like `run`, on the caller's own thread if that belongs to a pair and the other one is not blocked.
+    pub(super) async fn run_here<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        let here = if Arc::strong_count(&self.occupants) > 1 { Err(work) } else { thread_pair::run_after_poll(work) };
+        match here {
+            Ok(result) => result.await.unwrap_or_else(|lost| Err(io::Error::other(lost))),
+            Err(work) => self.run(work).await,
+        }
+    }
+
     /// Blocks all threads until the result is dropped.
     pub(super) fn occupy(&self) -> impl Send + use<> {
         let block = |_| {
@@ -53,7 +65,7 @@ impl Threads {
             self.runtime().spawn_blocking(move || released.recv());
             release
         };
-        (0..THREADS_MAX).map(block).collect::<Vec<_>>()
+        (Arc::clone(&self.occupants), (0..THREADS_MAX).map(block).collect::<Vec<_>>())
     }
 
     pub(super) async fn together_permit(&self) -> Option<OwnedSemaphorePermit> {

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use klamm::fs::{Entry, File, Fs, Open, Space};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use std::io::{Error, ErrorKind, Result};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// What a disk without a bound says of its size.
@@ -25,6 +27,8 @@ pub struct Disk {
     descriptors: Descriptors,
     /// The threads for `together`. `None` on one of them.
     threads: Option<Arc<Semaphore>>,
+    /// How many operations have begun.
+    operations: Arc<AtomicU32>,
 }
 
 /// An open file.
@@ -61,7 +65,14 @@ impl Disk {
     /// The empty disk of that number of a node.
     pub fn new(chance: Chance, node: u32, disk: u32, pace: Arc<dyn Pace>) -> Self {
         let (loss, torn) = (chance.about(Matter::Loss { node, disk }), chance.about(Matter::Torn { node, disk }));
-        Self { state: Arc::new(Mutex::new(State::new(loss, torn))), pace, life: 0, descriptors: Descriptors::default(), threads: threads() }
+        Self {
+            state: Arc::new(Mutex::new(State::new(loss, torn))),
+            pace,
+            life: 0,
+            descriptors: Descriptors::default(),
+            threads: threads(),
+            operations: Arc::default(),
+        }
     }
 
     pub(super) fn lock_state(&self) -> MutexGuard<'_, State> {
@@ -69,6 +80,7 @@ impl Disk {
     }
 
     async fn pass(&self, cost: Cost) {
+        self.operations.fetch_add(1, Ordering::Relaxed);
         self.pace.pass(cost).await;
         self.unstalled(cost).await;
     }
@@ -468,6 +480,11 @@ impl Fs for Disk {
         Ok(())
     }
 
+    /// Counts operations, so a commit is slow if many others overlap it.
+    fn clock(&self) -> Duration {
+        Duration::from_micros(500) * self.operations.load(Ordering::Relaxed)
+    }
+
     async fn space(&self) -> Result<Space> {
         self.pass(Cost::Meta).await;
         let state = self.alive()?;
@@ -534,6 +551,16 @@ impl File for Handle {
             return Err(io_error());
         }
         Ok(self.inode(&mut state)?.read(at, len).into())
+    }
+
+    /// One range in eight has left the page cache.
+    fn is_warm(&self, at: u64, len: usize) -> bool {
+        !(self.ino + at + len as u64).is_multiple_of(8)
+    }
+
+    async fn warm(&self, _at: u64, len: usize) -> Result<()> {
+        self.disk.pass(Cost::Read(len as u64)).await;
+        self.disk.alive().map(drop)
     }
 
     async fn set_len(&self, len: u64) -> Result<()> {

@@ -238,7 +238,7 @@ impl World {
             keeps_tombstones: false,
             producers: BTreeSet::from([ProducerId(1)]),
             segment_bytes: [1, 600, 1 << 20][self.rng.random_range(0..3)],
-            key_bytes: if self.rng.random_bool(0.2) { 200 } else { 1 << 20 },
+            key_bytes: if self.rng.random_bool(0.2) { 70 } else { 1 << 20 },
         };
         for record in self.records().into_iter().filter(|record| record.offset < until && record.payload.value.is_none()) {
             let marked = *self.marked.entry(record.offset.0).or_insert(self.time);

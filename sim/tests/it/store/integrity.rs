@@ -351,3 +351,69 @@ fn a_misnamed_segment_is_kept() {
     assert!(matches!(node.start(), Err(StoreFault::Damaged { .. })));
     assert_eq!(node.disk.content(&path(15, "log")), bytes);
 }
+
+/// A killed node with one segment of 40 batches and a producer snapshot at offset 30. The batch at offset 24 has the largest timestamp.
+fn crashed_after_a_snapshot() -> Node {
+    let mut node = Node::empty();
+    node.save(EPOCHS, "0\n1\n1 0\n");
+    for at in 0..40 {
+        let batch = contract::batch(at, 1, 1, if at <= 24 { 1000 + at } else { 1000 }, 10);
+        node.run(StoreOp::Append { log: LOG, at: Offset(at), batches: vec![batch] });
+    }
+    node.run(StoreOp::Save { dir: DIR, name: path(30, "snapshot"), bytes: Producers::default().encode() });
+    node.run(StoreOp::Sync { log: LOG });
+    node.stop(Stop::Kill);
+    node
+}
+
+#[test]
+fn after_a_crash_a_read_finds_the_corruption_that_recovery_has_skipped() {
+    for (offset, is_skipped) in [(3, true), (30, false), (39, false)] {
+        let mut node = crashed_after_a_snapshot();
+        node.disk.edit(&path(0, "log"), |bytes| {
+            let last_byte = bytes.len() / 40 * (offset + 1) - 1;
+            bytes[last_byte] ^= 1;
+        });
+        assert_eq!(node.start().is_ok(), is_skipped, "{offset}");
+        let read = node.try_run(StoreOp::Load { log: LOG, from: Offset(offset as i64), until: Offset(40), max_bytes: 1 });
+        assert!(matches!(read, Err(StoreFault::Damaged { .. })), "{offset}: {read:?}");
+    }
+}
+
+/// The first damage to an index that changes what is recovered.
+fn misleading_index_damage() -> Option<String> {
+    let intact = crashed_after_a_snapshot().start().expect("it is intact");
+    assert_eq!((intact.end, intact.segments[0].max_timestamp), (Offset(40), Timestamp(1024)));
+    let files = crashed_after_a_snapshot().disk.files();
+    let lengths = files.iter().filter(|(path, _)| path.ends_with("index")).map(|(path, len)| (path, *len as usize));
+    let damages: [fn(&mut Vec<u8>, usize); 3] = [Vec::truncate, |bytes, at| bytes[at..].fill(0), |bytes, at| bytes[at] ^= 4];
+    let mut cases =
+        lengths.flat_map(|(path, len)| (0..len).step_by(5).flat_map(move |at| (0..damages.len()).map(move |kind| (path, at, kind))));
+    let found = cases.find(|(path, at, kind)| {
+        let mut node = crashed_after_a_snapshot();
+        node.disk.edit(path, |bytes| damages[*kind](bytes, *at));
+        node.start().as_ref() != Ok(&intact)
+    });
+    found.map(|case| format!("{case:?}"))
+}
+
+#[test]
+fn torn_or_corrupt_indexes_do_not_mislead_the_recovery_that_they_shorten() {
+    use klamm_core::probe::{Mutation, activate};
+    assert_eq!(misleading_index_damage(), None);
+    activate(Some(Mutation::TornTimeIndexTrusted));
+    let found = misleading_index_damage();
+    activate(None);
+    assert!(found.is_some_and(|case| case.contains("timeindex")));
+}
+
+#[test]
+fn a_segment_that_compaction_does_not_change_is_not_copied() {
+    let mut node = Node::filled(DENSE, Stop::Never);
+    let bytes: u64 = batches(DENSE)[..5].iter().map(|batch| u64::from(batch.header().bytes)).sum();
+    let (wall, producers) = (Timestamp(2000), BTreeSet::new());
+    let terms = Terms { wall, delete_retention_ms: 0, keeps_tombstones: false, producers, segment_bytes: 1 << 20, key_bytes: 1 << 20 };
+    let cleaned = node.run(StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(5), terms: Box::new(terms) });
+    let Stored::Cleaned(cleaned) = cleaned else { panic!("{cleaned:?}") };
+    assert_eq!((cleaned.dirty, cleaned.bytes), (Offset(5), 2 * bytes), "it is read for its keys, and compared with them");
+}

@@ -205,7 +205,7 @@ fn compaction_leaves_the_transaction_indexes_as_kafka_needs_them() {
         let (mut dirty, before) = (Offset::ZERO, assert_indexes_match_segments(&disk, "after the takeover"));
         for pass in 1..=8 {
             // With little memory for keys, a pass ends within a segment.
-            let (key_bytes, segment_bytes) = ([200, 1 << 20][seed as usize % 2], [1, 1 << 20][seed as usize / 2 % 2]);
+            let (key_bytes, segment_bytes) = ([70, 1 << 20][seed as usize % 2], [1, 1 << 20][seed as usize / 2 % 2]);
             let (wall, producers) = (Timestamp(1000 * pass), BTreeSet::new());
             let terms = Box::new(Terms { wall, delete_retention_ms: 1, keeps_tombstones: false, producers, segment_bytes, key_bytes });
             store.submit(Ticket(pass as u64), StoreOp::Clean { log: LogId(0), dirty, until: Offset(END - END % SEGMENT_OFFSETS), terms });
@@ -226,7 +226,7 @@ fn recovery_from_an_interrupted_compaction_leaves_the_transaction_indexes_as_kaf
         let mut store = slow.block_on(open(vec![(DirId(0), disk.clone())], &owner(), Options::default())).store;
         // With little memory for keys, the pass ends within a segment that it merges with earlier ones.
         let (wall, producers) = (Timestamp(1000), BTreeSet::new());
-        let terms = Terms { wall, delete_retention_ms: 1, keeps_tombstones: false, producers, segment_bytes: 1 << 20, key_bytes: 200 };
+        let terms = Terms { wall, delete_retention_ms: 1, keeps_tombstones: false, producers, segment_bytes: 1 << 20, key_bytes: 70 };
         let until = Offset(END - END % SEGMENT_OFFSETS);
         store.submit(Ticket(1), StoreOp::Clean { log: LogId(0), dirty: Offset::ZERO, until, terms: Box::new(terms) });
         let has_ended = slow.run(store.done(), completions).is_some();

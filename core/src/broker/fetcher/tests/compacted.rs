@@ -186,7 +186,7 @@ fn a_corrupt_checkpoint_puts_every_log_at_risk() {
 #[test]
 fn a_copy_does_not_begin_until_the_checkpoint_is_saved() {
     let mut follower = returning(Recovered::empty(), "compact");
-    for outcome in [None, Some(Err(StoreFault::Full)), Some(Ok(crate::store::op::Stored::Done))] {
+    for outcome in [None, Some(Err(StoreFault::Full)), Some(Ok(Stored::Done))] {
         follower.respond(data(), vec![batch(0, 0)]);
         assert_eq!(follower.log_end(), 0);
         follower.f.replicas.flush_checkpoints(&mut follower.f.cx);
