@@ -770,7 +770,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Long,
         default: Some("16777216"),
         valid: Valid::AtLeast(1),
-        doc: "The bytes of a partition between two producer snapshots, with `log.durability=fsync`. Recovery reads at most about as many.",
+        doc: "The bytes of a partition between two producer snapshots, with `log.durability=fsync`. Crash recovery usually begins at the last one.",
     },
     Key {
         name: "log.retention.bytes",

@@ -2,7 +2,7 @@
 //! in `klamm_core::store`.
 //!
 //! The store is async but needs no runtime, threads or timers, only an `Fs`. The caller calls `start` and polls `completion`, and all work
-//! happens inside that poll. Directories share only the cache of open files, so the node runs each on a thread of its own; the simulator's
+//! happens inside that poll. Directories share only the cache of open files, so the node runs each on threads of its own; the simulator's
 //! mesh polls them all on disk completions. The core decides what to truncate, roll or retain. The store owns the recovery points and the clean shutdown marker.
 //!
 //! Only the public items are generic over `Fs`. All others use `AnyFs`, and are compiled once.

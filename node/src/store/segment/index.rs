@@ -119,15 +119,17 @@ impl Tail {
     /// entry there. The batch that it names may be followed by later timestamps, whose entries were lost.
     pub(crate) fn decode_below(base: Offset, offsets: &[u8], times: &[u8], limit: Offset) -> Self {
         let mut tail = Self::new(base);
+        // A lost write reads as zeros, also at the start of a file.
         for entry in times.chunks_exact(TIME_ENTRY).map(TimeEntry::decode) {
-            let rises = tail.times.last().is_none_or(|last| last.time < entry.time && last.relative < entry.relative);
+            let rises = tail.times.last().map_or(entry.time.0 > 0, |last| last.time < entry.time && last.relative < entry.relative);
             if !rises || base.plus(entry.relative.into()) >= limit {
                 break;
             }
             tail.times.push(entry);
         }
         for entry in offsets.chunks_exact(OFFSET_ENTRY).map(OffsetEntry::decode) {
-            let rises = tail.offsets.last().is_none_or(|last| last.relative < entry.relative && last.position < entry.position);
+            let rises =
+                tail.offsets.last().map_or(entry.position > 0, |last| last.relative < entry.relative && last.position < entry.position);
             if !rises || tail.times.last().is_none_or(|newest| entry.relative > newest.relative && !mutant!(TornTimeIndexTrusted)) {
                 break;
             }
@@ -323,5 +325,7 @@ mod tests {
         assert_eq!(ends(&offsets, &with_hole(&times, 20 * TIME_ENTRY)), (Some(20), Some(20)));
         assert_eq!(ends(&with_hole(&offsets, 30 * OFFSET_ENTRY), &times), (Some(30), Some(79)));
         assert_eq!(ends(&offsets, &[]), (None, None));
+        assert_eq!(ends(&offsets, &[&[0; TIME_ENTRY], &times[TIME_ENTRY..]].concat()), (None, None));
+        assert_eq!(ends(&[&[0; OFFSET_ENTRY], &offsets[OFFSET_ENTRY..]].concat(), &times), (None, Some(79)));
     }
 }

@@ -463,7 +463,11 @@ mod real {
         }
 
         fn start_writeback(&self, at: u64, len: u64) {
-            syscalls::start_writeback(self.file.as_fd(), at, len);
+            // It waits for room in the disk's queue.
+            if let Thread::Shared(threads) = &self.from {
+                let file = Arc::clone(&self.file);
+                threads.hint(move || syscalls::start_writeback(file.as_fd(), at, len));
+            }
         }
 
         fn evict(&self, at: u64, len: u64) {

@@ -13,6 +13,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const THREADS_MAX: usize = 32;
 /// A call of `Fs::together` keeps its thread while it waits for a descriptor, and the operations that hold descriptors need a thread to finish.
 const TOGETHER_MAX: usize = 24;
+/// Hints in progress. Further ones are dropped.
+const HINTS_MAX: usize = 2;
 
 thread_local! {
     static MAY_BLOCK: Cell<bool> = const { Cell::new(false) };
@@ -23,6 +25,7 @@ pub(super) struct Threads {
     /// Only its pool of blocking threads is used. `None` while it is dropped.
     runtime: Option<Runtime>,
     together: Arc<Semaphore>,
+    hints: Arc<Semaphore>,
     /// Each result of `occupy` holds a clone.
     occupants: Arc<()>,
 }
@@ -36,7 +39,8 @@ impl Threads {
         let mut builder = Builder::new_current_thread();
         builder.max_blocking_threads(THREADS_MAX).thread_name("disk").on_thread_start(|| MAY_BLOCK.set(true));
         let runtime = builder.build().expect("a runtime without drivers takes no resources");
-        Self { runtime: Some(runtime), together: Arc::new(Semaphore::new(TOGETHER_MAX)), occupants: Arc::default() }
+        let [together, hints] = [TOGETHER_MAX, HINTS_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
+        Self { runtime: Some(runtime), together, hints, occupants: Arc::default() }
     }
 
     fn runtime(&self) -> &Runtime {
@@ -55,6 +59,16 @@ impl Threads {
         match here {
             Ok(result) => result.await.unwrap_or_else(|lost| Err(io::Error::other(lost))),
             Err(work) => self.run(work).await,
+        }
+    }
+
+    /// Starts work that may block, and that nothing depends on.
+    pub(super) fn hint(&self, work: impl FnOnce() + Send + 'static) {
+        if let Ok(permit) = Arc::clone(&self.hints).try_acquire_owned() {
+            self.runtime().spawn_blocking(move || {
+                work();
+                drop(permit);
+            });
         }
     }
 
