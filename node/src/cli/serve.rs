@@ -288,7 +288,7 @@ fn take_guard_away() {
     }
 }
 
-/// Threads for connections and decisions: a core is left to the store, which has a thread of its own. More threads than cores take each other's
+/// Threads for connections and decisions: a core is left to the store, which has its own threads. More threads than cores take each other's
 /// work, and wake up for it in vain.
 fn workers() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1).max(1)
@@ -339,7 +339,7 @@ pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>, nodes: usize) 
         clock: Clock::new(),
         seed: u64::from_le_bytes(seed),
         sizes,
-        // The store writes into the page cache in place: a thread of its own keeps that from the tasks of the connections.
+        // The store writes into the page cache in place: threads of its own keep that from the tasks of the connections.
         run_store: Box::new(move |store| {
             let _context = handle.enter();
             crate::sys::blocking::spawn_thread("store".to_owned(), store)

@@ -71,7 +71,7 @@ pub struct World<F> {
     pub seed: u64,
     /// What it holds in memory and on its disks.
     pub sizes: Sizes,
-    /// Drives the first log directory, on a thread of its own or as a task. The node starts a thread for each further one.
+    /// Drives the first log directory, on a thread of its own or as a task. The node starts threads for each further one.
     pub run_store: Box<dyn FnOnce(StoreTask) -> std::io::Result<()> + Send>,
 }
 

@@ -27,13 +27,13 @@ pub type StoreTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The outcomes of one turn of a directory.
 pub(crate) type StoreDone = Vec<(Ticket, Outcome)>;
-type Batch = Vec<(Ticket, StoreOp)>;
+type OpBatch = Vec<(Ticket, StoreOp)>;
 
 /// Submits operations. The directories stop when it is dropped.
 pub(crate) struct StoreQueues {
     router: Router,
-    queues: SortedMap<DirId, mpsc::UnboundedSender<Batch>>,
-    unsent: SortedMap<DirId, Batch>,
+    queues: SortedMap<DirId, mpsc::UnboundedSender<OpBatch>>,
+    unsent: SortedMap<DirId, OpBatch>,
     done: mpsc::UnboundedSender<StoreDone>,
 }
 
@@ -133,7 +133,7 @@ pub(super) fn start<F: Fs>(
 
 async fn run(
     mut directory: Worker,
-    mut batches: mpsc::UnboundedReceiver<Batch>,
+    mut batches: mpsc::UnboundedReceiver<OpBatch>,
     done: mpsc::UnboundedSender<StoreDone>,
     mark: Arc<OnceLock<Bytes>>,
     has_progressed: Arc<AtomicBool>,

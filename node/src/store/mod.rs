@@ -173,7 +173,7 @@ impl<F: Fs> Store<F> {
         self.files.set_policy(policy);
     }
 
-    /// For a driver that runs each directory on a thread of its own.
+    /// For a driver that runs each directory on threads of its own.
     pub(crate) fn into_parts(mut self) -> (Router, SortedMap<DirId, Worker>) {
         (take(&mut self.router), take(&mut self.workers))
     }

@@ -110,7 +110,7 @@ impl Tasks {
         cx.waker().wake_by_ref();
     }
 
-    /// Until the next turn, nobody is woken.
+    /// Drops the registered waker. The next `turn` registers one again.
     pub(crate) fn forget_waker(&self) {
         lock(&self.spawner.0).driver = None;
     }

@@ -51,7 +51,7 @@ impl Worker {
         self.committer.journal_counters()
     }
 
-    /// Announces a call of `turn`. Until then, new work wakes nobody.
+    /// Call this before starting operations that `turn` will run at once. It prevents a redundant wake-up.
     pub(crate) fn begin_turn(&self) {
         self.tasks.forget_waker();
     }

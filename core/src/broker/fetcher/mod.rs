@@ -1,7 +1,7 @@
 //! `ReplicaFetchers`: fetches the partitions that this broker follows, with one request in flight per leader.
 //!
 //! A fetch offset is the follower's durable end, so the next request leaves only when all records of the previous one are durable here. Partitions in a
-//! stalled or slow log directory are left out instead, and so are those that are catching up if their sync is the last.
+//! stalled or slow log directory are left out instead, and so are those that are catching up, once the in-sync ones are durable.
 
 mod compacted;
 mod out_of_range;
@@ -60,7 +60,7 @@ struct Fetcher {
     forgotten: SortedSet<PartitionId>,
     /// Partitions whose fetched records are not durable yet.
     flushing: SortedSet<PartitionId>,
-    /// Those of them that are below the leader's high watermark, so no producer waits for them.
+    /// Partitions with unsynced records that end below the leader's high watermark, so no producer waits for them.
     catching_up: SortedSet<PartitionId>,
     /// Partitions that are not durable yet, and are left out until they are.
     detached: SortedSet<PartitionId>,

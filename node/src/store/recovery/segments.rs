@@ -22,7 +22,7 @@ use tracing::warn;
 
 /// A lookup by index reads this much at a time.
 pub(super) const LOOKUP_BYTES: usize = 8 << 10;
-/// A scan skips no less than so many runs of index entries cover: 1 MiB by default.
+/// The least that a scan skips, in runs of index entries: 1 MiB by default.
 const SKIPPED_RUNS_MIN: u64 = 4;
 
 impl Loader<'_> {
