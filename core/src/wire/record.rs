@@ -248,8 +248,10 @@ impl Records {
     }
 
     fn read(&mut self) -> Result<Record, BadRecords> {
-        let length = varint(&mut self.rest)?;
-        let mut body = take(&mut self.rest, length)?;
+        // Reading from a slice changes the buffer's reference count only for what the record keeps.
+        let mut rest = &self.rest[..];
+        let length = varint(&mut rest)?;
+        let mut body = take(&mut rest, length)?;
         // The record's attributes: none is in use.
         take(&mut body, 1)?;
         let timestamp_delta = varint(&mut body)?;
@@ -257,10 +259,12 @@ impl Records {
         if !(0..=self.header.last_offset_delta).contains(&offset_delta) {
             return Err(BadRecords::Malformed);
         }
-        let payload = Payload { key: nullable(&mut body)?, value: nullable(&mut body)?, headers: headers(&mut body)? };
+        let (key, value) = (nullable(&self.rest, &mut body)?, nullable(&self.rest, &mut body)?);
+        let payload = Payload { key, value, headers: headers(&self.rest, &mut body)? };
         if !body.is_empty() {
             return Err(BadRecords::Malformed);
         }
+        self.rest.advance(self.rest.len() - rest.len());
         let timestamp = if self.header.is_log_append_time() {
             self.header.max_timestamp
         } else {
@@ -288,7 +292,7 @@ impl Iterator for Records {
     }
 }
 
-fn headers(body: &mut Bytes) -> Result<Vec<Header>, BadRecords> {
+fn headers(buffer: &Bytes, body: &mut &[u8]) -> Result<Vec<Header>, BadRecords> {
     let count = usize::try_from(varint(body)?).map_err(|_| BadRecords::Malformed)?;
     // A header takes two bytes at least, so that a count is never an excuse for a large allocation.
     if count > body.len() / 2 {
@@ -296,25 +300,25 @@ fn headers(body: &mut Bytes) -> Result<Vec<Header>, BadRecords> {
     }
     let mut headers = Vec::with_capacity(count);
     for _ in 0..count {
-        let name = nullable(body)?.ok_or(BadRecords::Malformed)?;
-        headers.push(Header { name, value: nullable(body)? });
+        let name = nullable(buffer, body)?.ok_or(BadRecords::Malformed)?;
+        headers.push(Header { name, value: nullable(buffer, body)? });
     }
     Ok(headers)
 }
 
-fn nullable(body: &mut Bytes) -> Result<Option<Bytes>, BadRecords> {
+/// `body` lies within `buffer`.
+fn nullable(buffer: &Bytes, body: &mut &[u8]) -> Result<Option<Bytes>, BadRecords> {
     match varint(body)? {
         -1 => Ok(None),
-        length => take(body, length).map(Some),
+        length => take(body, length).map(|bytes| Some(buffer.slice_ref(bytes))),
     }
 }
 
-fn take(from: &mut Bytes, length: i64) -> Result<Bytes, BadRecords> {
-    let length = usize::try_from(length).ok().filter(|length| *length <= from.len()).ok_or(BadRecords::Malformed)?;
-    Ok(from.split_to(length))
+fn take<'a>(from: &mut &'a [u8], length: i64) -> Result<&'a [u8], BadRecords> {
+    usize::try_from(length).ok().and_then(|length| from.split_off(..length)).ok_or(BadRecords::Malformed)
 }
 
-fn varint(from: &mut Bytes) -> Result<i64, BadRecords> {
+fn varint(from: &mut &[u8]) -> Result<i64, BadRecords> {
     let mut value: u64 = 0;
     for (at, byte) in from.iter().take(10).enumerate() {
         value |= u64::from(byte & 0x7f) << (7 * at);
@@ -389,14 +393,14 @@ mod tests {
             let mut out = BytesMut::new();
             put_varint(&mut out, value);
             assert_eq!(out, bytes);
-            assert_eq!(varint(&mut out.freeze()), Ok(value));
+            assert_eq!(varint(&mut &out[..]), Ok(value));
         }
         for value in [i64::MIN, i64::MAX] {
             let mut out = BytesMut::new();
             put_varint(&mut out, value);
-            assert_eq!(varint(&mut out.freeze()), Ok(value));
+            assert_eq!(varint(&mut &out[..]), Ok(value));
         }
-        assert_eq!(varint(&mut Bytes::from_static(&[0xff; 11])), Err(BadRecords::Malformed));
+        assert_eq!(varint(&mut &[0xff; 11][..]), Err(BadRecords::Malformed));
     }
 
     fn batch_of(bytes: Vec<u8>, records: i32) -> Batch {

@@ -147,7 +147,12 @@ impl Bench {
         let admin = self.bootstrap.admin()?;
         let mut common = Common::new(admin.bootstrap().to_vec());
         common.client_id = "klamm-bench".to_owned();
-        run(self.measure(admin, common))
+        if !matches!(self.what, What::Consume { .. }) {
+            return run(self.measure(admin, common));
+        }
+        // A consumer decodes each response before its next fetch, so a second thread would add only wake-ups.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(|e| vec![format!("cannot start the runtime: {e}")])?.block_on(self.measure(admin, common)).map_err(|e| vec![e])
     }
 
     async fn measure(self, mut admin: Admin, common: Common) -> Result<(), String> {
