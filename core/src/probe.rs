@@ -551,7 +551,7 @@ mutants! {
     RemoteDivergenceIgnored = "remote-divergence-ignored",
     /// Remote segments are deleted before the new log start offset is committed (KAFKA-15352).
     ObjectsDeletedEarly = "objects-deleted-early",
-    /// A new leader uploads from the start of a local segment, so remote segments overlap (KAFKA-16890).
+    /// A new leader uploads from the start of a local segment, so remote segments overlap (KAFKA-16890, KAFKA-16511).
     RemoteSegmentsOverlap = "remote-segments-overlap",
     /// The last records of an idle partition are never uploaded (KAFKA-15047).
     IdleTailNotUploaded = "idle-tail-not-uploaded",

@@ -130,7 +130,12 @@ impl Tiering {
         let mut manifest = match found {
             Some(manifest) if manifest.leader_epoch() > epoch => {
                 probe!("a deposed leader finds the manifest of its successor");
-                return Err(format!("the bucket has leader epoch {}, and this broker leads in epoch {epoch}", manifest.leader_epoch()));
+                replicas.on_newer_manifest(id, manifest.leader_epoch());
+                return Err(format!(
+                    "rejecting writes, because the bucket has leader epoch {} and this broker leads in epoch {epoch}: \
+                     it was deposed, or the cluster was started from a backup",
+                    manifest.leader_epoch()
+                ));
             }
             Some(manifest) => manifest,
             None if log.start() == Offset::ZERO || Some(origin) == altered_here => Manifest::empty(log.start()),
@@ -206,7 +211,7 @@ impl Tiering {
                 if log.end() == Offset::ZERO {
                     cx.info(text)
                 } else {
-                    cx.warn(text)
+                    cx.warn(format!("{text}, and discarding the local offsets {} to {}", log.start(), log.end()))
                 }
                 replicas.replace_log(cx, id, end);
             }

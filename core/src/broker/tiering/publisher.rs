@@ -35,10 +35,17 @@ enum Document {
 }
 
 #[derive(Clone, Debug)]
+struct Version {
+    document: Document,
+    dir: String,
+    name: String,
+}
+
+#[derive(Clone, Debug)]
 enum Step {
-    Put(Document, String),
-    /// Finds the older versions in a folder.
-    List(Document, String),
+    Put(Version),
+    /// Finds the other versions in its folder.
+    List(Version),
     Prune(Document),
 }
 
@@ -148,8 +155,9 @@ impl Publisher {
 
     /// The name starts with the epoch, because a repair or an unclean election can lower the offset.
     fn put(&mut self, cx: &mut Context, document: Document, dir: String, (epoch, offset): (LeaderEpoch, Offset), content: Bytes) {
-        let op = RemoteOp::Put { key: format!("{dir}/{:010}-{:020}", epoch.0, offset.0), content: vec![content], is_exclusive: false };
-        self.writes.insert(cx.remote(op), Step::Put(document, dir));
+        let name = format!("{:010}-{:020}", epoch.0, offset.0);
+        let op = RemoteOp::Put { key: format!("{dir}/{name}"), content: vec![content], is_exclusive: false };
+        self.writes.insert(cx.remote(op), Step::Put(Version { document, dir, name }));
     }
 
     /// Returns the end of the backoff after a failure.
@@ -170,11 +178,15 @@ impl Publisher {
             return None;
         }
         match (self.writes.take(ticket)?, outcome) {
-            (Step::Put(document, dir), Ok(_)) => {
-                self.writes.insert(cx.remote(RemoteOp::List { dir: dir.clone() }), Step::List(document, dir))
-            }
-            (Step::List(document, dir), Ok(reply)) => {
+            (Step::Put(version), Ok(_)) => self.writes.insert(cx.remote(RemoteOp::List { dir: version.dir.clone() }), Step::List(version)),
+            (Step::List(Version { document, dir, name: own }), Ok(reply)) => {
                 let names = reply.into_names();
+                if let Some(newest) = layout::newest(&names).filter(|newest| **newest > own) {
+                    cx.warn(format!(
+                        "tiered storage: a restore would use {dir}/{newest} instead of this broker's {own}: \
+                         its metadata lags, or the cluster was started from a backup"
+                    ));
+                }
                 let older = names.iter().filter(|name| layout::is_version(name) && Some(*name) != layout::newest(&names));
                 let keys: Vec<String> = older.map(|name| format!("{dir}/{name}")).collect();
                 if !keys.is_empty() {
@@ -182,7 +194,7 @@ impl Publisher {
                 }
             }
             (Step::Prune(_), Ok(_)) => {}
-            (Step::Put(document, _) | Step::List(document, _) | Step::Prune(document), Err(fault)) => {
+            (Step::Put(Version { document, .. }) | Step::List(Version { document, .. }) | Step::Prune(document), Err(fault)) => {
                 let what = match document {
                     Document::Catalog => {
                         self.is_catalog_current = false;

@@ -266,6 +266,9 @@ impl Target {
             Role::Offline { why, .. } => return Err(refused(ErrorCode::KAFKA_STORAGE_ERROR, why.clone())),
             Role::Opening | Role::Follower(_) => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into()),
         };
+        if replicas.is_fenced_by_bucket(partition.id, leader.epoch) {
+            return Err(refused(ErrorCode::NOT_LEADER_OR_FOLLOWER, "the bucket has a newer leader epoch of this partition"));
+        }
         if replicas.are_appends_paused(partition.id) {
             probe!("a producer waits for the end of a move to another directory");
             // The same error as a moment later, during the switch.

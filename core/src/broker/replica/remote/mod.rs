@@ -47,6 +47,8 @@ pub(super) struct RemoteLogs {
     logs: SortedMap<PartitionId, RemoteLog>,
     /// Log start offsets that wait for a manifest.
     wanted_starts: SortedMap<PartitionId, Offset>,
+    /// The leader epochs of manifests that were too new for this broker to claim.
+    newer_epochs: SortedMap<PartitionId, LeaderEpoch>,
     cache: BlockCache,
     searches: search::Searches,
     upload_quota: Quota,
@@ -59,6 +61,7 @@ impl RemoteLogs {
             topics: SortedMap::new(),
             logs: SortedMap::new(),
             wanted_starts: SortedMap::new(),
+            newer_epochs: SortedMap::new(),
             cache: BlockCache::new(&RemoteConfig::new(&cx.config().fixed)),
             searches: search::Searches::default(),
             upload_quota: Quota::default(),
@@ -138,6 +141,15 @@ impl ReplicaManager {
         state.is_some_and(|state| self.remote_log(id).is_none_or(|it| it.verified_in != Some(state.leader_epoch)))
     }
 
+    pub(crate) fn on_newer_manifest(&mut self, id: PartitionId, epoch: LeaderEpoch) {
+        self.remote.newer_epochs.insert(id, epoch);
+    }
+
+    /// Whether the bucket has shown a leader after `epoch`. Its records would replace any that this broker appends.
+    pub(crate) fn is_fenced_by_bucket(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
+        self.remote.newer_epochs.get(&id).is_some_and(|newer| *newer > epoch)
+    }
+
     pub(super) fn is_first_restored_epoch(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
         self.tiered_topic(id).is_some_and(|topic| matches!(topic.origin, Origin::Restored { leader_epoch, .. } if leader_epoch == epoch))
     }
@@ -207,6 +219,7 @@ impl ReplicaManager {
     pub(crate) fn forget_manifest(&mut self, id: PartitionId) {
         self.remote.logs.remove(&id);
         self.remote.wanted_starts.remove(&id);
+        self.remote.newer_epochs.remove(&id);
         self.remote.cache.forget(id);
         self.table.get_mut(id);
     }
