@@ -87,6 +87,12 @@ impl Quorum {
     pub fn remove_voter(&mut self, now: Instant, token: Token, body: RemoveRaftVoterRequest, tail: Tail) {
         self.see(now, tail);
         match self.judge_remove(&body) {
+            Ok(voters) if !self.is_majority_fetching(now, &voters) => {
+                probe!("a removal would leave no running majority of the voters");
+                let error_message = Some("A majority of the remaining voters must be running, each with its own disk.".to_owned());
+                let response = RemoveRaftVoterResponse { throttle_time_ms: 0, error_code: ErrorCode::REQUEST_TIMED_OUT, error_message };
+                self.emit(Action::Reply { token, body: Response::RemoveRaftVoter(response) });
+            }
             Ok(voters) => {
                 let until = now.after(self.config.request_timeout);
                 self.change(voters, Some(Waiter { token, asked: Asked::Remove, until }));
@@ -107,6 +113,13 @@ impl Quorum {
             return Err(ErrorCode::VOTER_NOT_FOUND);
         }
         Ok(self.voters().without(body.voter_id))
+    }
+
+    /// A voter set applies as soon as it is appended. If a majority of it has lost its disks, no leader can be elected to take it back.
+    fn is_majority_fetching(&self, now: Instant, voters: &Voters) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let has_fetched = |voter: &Voter| leader.progress(voter).is_some_and(|it| now.since(it.asked.at) < self.config.fetch_timeout);
+        voters.iter().filter(|voter| voter.id == self.config.me || has_fetched(voter)).count() >= voters.majority()
     }
 
     /// A voter tells its endpoint. It is answered at once, as in Kafka.

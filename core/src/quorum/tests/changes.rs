@@ -80,6 +80,7 @@ fn a_voter_that_has_caught_up_is_added_and_counts_from_the_append_on() {
 fn a_leader_that_removes_itself_is_not_counted_and_resigns_when_that_is_committed() {
     let mut solo = Solo::leading(&[1, 2, 3]);
     solo.fetched(2, 1);
+    solo.fetched(3, 1);
     remove(&mut solo, 4);
     assert_eq!(code(&mut solo), Some(ErrorCode::VOTER_NOT_FOUND));
     remove(&mut solo, 1);
@@ -92,6 +93,25 @@ fn a_leader_that_removes_itself_is_not_counted_and_resigns_when_that_is_committe
     assert_eq!(solo.highs(), [2], "what it committed last is told");
     solo.wait(ms(10_000));
     assert_eq!(solo.q.role(), State::Resigned, "it stands no more");
+}
+
+#[test]
+fn a_voter_is_removed_only_while_a_majority_of_the_others_fetches() {
+    passes!("a removal would leave no running majority of the voters");
+    for has_fetched_earlier in [false, true] {
+        let mut solo = Solo::leading(&[1, 2, 3]);
+        if has_fetched_earlier {
+            solo.fetched(3, 1);
+            solo.wait(ms(2000));
+        }
+        solo.fetched(2, 1);
+        for healthy in [1, 2] {
+            remove(&mut solo, healthy);
+            assert_eq!((change(&mut solo), code(&mut solo)), (None, Some(ErrorCode::REQUEST_TIMED_OUT)));
+        }
+        remove(&mut solo, 3);
+        assert_eq!(change(&mut solo), Some(voters(&[1, 2])));
+    }
 }
 
 #[test]

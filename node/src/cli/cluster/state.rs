@@ -32,20 +32,31 @@ pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String>
     quorum_and_voters(admin).await.map(|(quorum, _)| quorum)
 }
 
+/// Awaits a read that only the active controller can serve.
+pub(super) async fn from_controller<T>(read: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let late =
+        |_| format!("no active controller responded within {} s; check that a majority of the voters is running", QUORUM_TIMEOUT.as_secs());
+    tokio::time::timeout(QUORUM_TIMEOUT, read).await.map_err(late)?
+}
+
 /// Also returns the controller listener of each voter.
 async fn quorum_and_voters(admin: &mut Admin) -> Result<(PartitionResult, SortedMap<BrokerId, Address>), String> {
     let topic =
         TopicData { topic_name: "__cluster_metadata".to_owned(), partitions: vec![PartitionData { partition_index: PartitionIndex(0) }] };
     let asked = admin.send(Request::DescribeQuorum(DescribeQuorumRequest { topics: vec![topic] }), 2);
-    let late =
-        |_| format!("no active controller responded within {} s; check that a majority of the voters is running", QUORUM_TIMEOUT.as_secs());
-    let response = tokio::time::timeout(QUORUM_TIMEOUT, asked).await.map_err(late)??;
+    let response = from_controller(asked).await?;
     let Response::DescribeQuorum(response) = response else { return Err(unexpected_response(&response)) };
     accept("cannot describe the quorum", response.error_code, response.error_message.as_deref())?;
     let quorum = response.topics.into_iter().flat_map(|topic| topic.partitions).next().ok_or("the broker did not describe the quorum")?;
     accept("cannot describe the quorum", quorum.error_code, quorum.error_message.as_deref())?;
     let listeners = response.nodes.iter().filter_map(|node| Some((node.node_id, node.listeners.first()?)));
     Ok((quorum, listeners.map(|(id, listener)| (id, Address { host: listener.host.clone(), port: listener.port })).collect()))
+}
+
+/// Both times are from the leader's clock.
+pub(super) fn is_behind(voters: &[ReplicaState], replica: &ReplicaState) -> bool {
+    let now = voters.iter().map(|voter| voter.last_caught_up_timestamp.0).max().unwrap_or(0);
+    replica.last_caught_up_timestamp.0 < now.saturating_sub(VOTER_LAG_MAX_MS)
 }
 
 /// Asks all nodes at once.
@@ -89,7 +100,7 @@ impl State {
 
     fn check_sync(&self) -> Result<(), String> {
         let partitions = self.out_of_sync().count();
-        let voters = self.quorum.current_voters.iter().filter(|voter| self.is_behind(voter)).count();
+        let voters = self.quorum.current_voters.iter().filter(|voter| is_behind(&self.quorum.current_voters, voter)).count();
         if partitions + voters == 0 {
             return Ok(());
         }
@@ -141,12 +152,6 @@ impl State {
         partitions(&self.metadata).filter(|(_, it)| it.leader_id.0 < 0 || it.isr_nodes.len() < it.replica_nodes.len())
     }
 
-    /// Both times are from the leader's clock.
-    fn is_behind(&self, replica: &ReplicaState) -> bool {
-        let now = self.quorum.current_voters.iter().map(|voter| voter.last_caught_up_timestamp.0).max().unwrap_or(0);
-        replica.last_caught_up_timestamp.0 < now.saturating_sub(VOTER_LAG_MAX_MS)
-    }
-
     /// An offline broker is listed, without an address, if it has replicas.
     fn brokers(&self) -> Table {
         let mut counts: SortedMap<BrokerId, (usize, usize)> = self.metadata.brokers.iter().map(|it| (it.node_id, (0, 0))).collect();
@@ -175,7 +180,7 @@ impl State {
 
     fn quorum(&self) -> Table {
         let rows = self.quorum.current_voters.iter().map(|voter| {
-            let state = match (voter.replica_id == self.quorum.leader_id, self.is_behind(voter)) {
+            let state = match (voter.replica_id == self.quorum.leader_id, is_behind(&self.quorum.current_voters, voter)) {
                 (true, _) => "leader",
                 (false, true) => "behind",
                 (false, false) => "follower",

@@ -1,6 +1,6 @@
 //! Adds and removes voters of a dynamic quorum (KIP-853).
 
-use super::state::quorum;
+use super::state::{is_behind, quorum};
 use crate::cli::ask::{accept, ask_any};
 use crate::cli::format::load;
 use crate::cli::output::outln;
@@ -56,6 +56,12 @@ pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -
         }
         tokio::time::sleep(super::moves::POLL_INTERVAL).await;
     };
+    if response.error_code == ErrorCode::REQUEST_TIMED_OUT {
+        let quorum = quorum(admin).await?;
+        if quorum.observers.iter().chain(&quorum.current_voters).all(|it| it.replica_directory_id != directory) {
+            return Err(format!("cannot add voter {id}: it has not contacted the active controller; start it first, and see its log"));
+        }
+    }
     accept(&format!("cannot add voter {id}"), response.error_code, response.error_message.as_deref())?;
     outln!("added voter {id} with directory id {directory}");
     Ok(())
@@ -68,6 +74,13 @@ pub(super) async fn remove(admin: &mut Admin, id: BrokerId) -> Result<(), String
     };
     if voter.replica_directory_id == Uuid::ZERO {
         return Err("the quorum is static; first run `klamm cluster features --set kraft.version=1`".to_owned());
+    }
+    // A Kafka controller would append the change, and could then lose its quorum for good.
+    let (behind, in_sync): (Vec<_>, Vec<_>) = voters.iter().filter(|it| it.replica_id != id).partition(|it| is_behind(&voters, it));
+    if let Some(other) = behind.first().map(|it| it.replica_id).filter(|_| behind.len() >= in_sync.len()) {
+        return Err(format!(
+            "cannot remove voter {id}: voter {other} is not in sync, so the rest would have no majority; start it, or remove it first"
+        ));
     }
     let cluster_id = admin.metadata(Some(&[])).await?.cluster_id;
     let response =
