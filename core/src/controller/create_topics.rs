@@ -92,6 +92,8 @@ impl Planner<'_> {
         let id = fresh_id(self.image, self.rng);
         taken.insert(name::unified(&asked.name), asked.name.clone());
         records.push(Record::Topic(TopicRecord { name: asked.name.clone(), topic_id: id }));
+        // A snapshot of Kafka can hold the configs of a deleted topic.
+        records.extend(self.unset_configs(&asked.name));
         records.extend(own.iter().map(|(key, value)| config_record(&asked.name, key, value)));
         let tiering = self.tiering_records(&asked.name, &own, origin, records);
         records.extend(tiering);

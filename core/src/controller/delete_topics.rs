@@ -1,12 +1,17 @@
 //! Plans DeleteTopics, by name or by id. Source: Kafka's `ControllerApis.deleteTopics`; messages confirmed on 4.3.1.
 
+use super::image::Resource;
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
 use crate::collections::SortedSet;
 use crate::error::ErrorCode;
 use crate::id::Uuid;
+use crate::mutant;
 use crate::wire::api::delete_topics::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
-use crate::wire::records::metadata::RemoveTopicRecord;
+use crate::wire::records::metadata::{ConfigRecord, RemoveTopicRecord};
+
+/// The most configs that one request unsets, which keeps its batch within Kafka's limit of 8 MiB.
+const UNSET_MAX: usize = 10_000;
 
 /// A topic as the request names it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +36,7 @@ impl Planner<'_> {
         let by_name: SortedSet<Uuid> =
             found.iter().filter(|(one, _)| matches!(one, Asked::Name(_))).filter_map(|(_, f)| Some(f.as_ref().ok()?.1)).collect();
         let mut records = Vec::new();
-        let mut responses = Vec::new();
+        let (mut responses, mut unset) = (Vec::new(), Vec::new());
         for (one, found) in found {
             let id = found.as_ref().map_or(Uuid::ZERO, |(_, id)| *id);
             let is_both = by_id.contains(&id) && by_name.contains(&id);
@@ -41,11 +46,25 @@ impl Planner<'_> {
                 Asked::Name(name) if is_both || twice.contains(&&Asked::Id(id)) => responses.push(named_twice(name, id)),
                 Asked::Name(_) | Asked::Id(_) | Asked::Neither | Asked::Both(..) => {
                     records.extend(found.as_ref().ok().map(|(_, id)| Record::RemoveTopic(RemoveTopicRecord { topic_id: *id })));
+                    unset.extend(found.iter().flat_map(|(name, _)| self.unset_configs(name)).take(UNSET_MAX - unset.len()));
                     responses.push(result(one, found));
                 }
             }
         }
+        records.extend(unset);
         Plan { records, response: DeleteTopicsResponse { responses, ..Default::default() } }
+    }
+
+    /// When Kafka replays a topic's creation and deletion together, it keeps the configs, and gives them to the next topic of that name.
+    pub(super) fn unset_configs(&self, topic: &str) -> Vec<Record> {
+        let resource = Resource::topic(topic);
+        let unset = |name: &String| ConfigRecord {
+            resource_type: resource.kind.wire(),
+            resource_name: topic.to_owned(),
+            name: name.clone(),
+            value: None,
+        };
+        self.image.properties(&resource).keys().filter(|_| !mutant!(SettingsOutlive)).map(unset).map(Record::Config).collect()
     }
 
     fn find_deletable(&self, version: i16, asked: &Asked, is_twice: bool) -> Result<(String, Uuid), Refusal> {

@@ -4,6 +4,7 @@ use super::Failure;
 use super::format::load;
 use super::serve::world;
 use crate::config::Config;
+use crate::config::bucket::ENABLE;
 use crate::identity::{self, Found};
 use crate::store::Identity;
 use crate::sys::fs::Disk;
@@ -40,6 +41,9 @@ impl Prepare {
             inspection.image().tiered_topics().map(|(name, _)| format!("topic {name} uses tiered storage, {remedy}")).collect();
         if !tiered.is_empty() {
             return Err(tiered);
+        }
+        if config.given.get(ENABLE).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+            return Err(vec![format!("with `{ENABLE}=true`, Apache Kafka does not start without a storage plugin; remove that key")]);
         }
         super::descriptors::raise();
         // On one thread, the node gets the request to stop before it does anything else.

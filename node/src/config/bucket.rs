@@ -5,7 +5,8 @@ use klamm_core::config::remote::URL;
 
 /// The prefix of the store's options. Their values are secret.
 pub(crate) const OPTION_PREFIX: &str = "rsm.config.";
-const ENABLE: &str = "remote.log.storage.system.enable";
+/// Kafka's switch for its storage plugins.
+pub(crate) const ENABLE: &str = "remote.log.storage.system.enable";
 
 /// An empty URL counts as none.
 pub(crate) fn url(given: &Given) -> Option<&str> {

@@ -63,13 +63,31 @@ fn formatted_with(name: &str, files: Files) -> Site {
     site
 }
 
+fn tiering_of_t() -> Bytes {
+    let (name, value) = ("remote.storage.enable".to_owned(), Some("true".to_owned()));
+    Record::Config(ConfigRecord { resource_type: 2, resource_name: "t".to_owned(), name, value }).encode(0)
+}
+
+#[test]
+fn the_tiering_of_a_deleted_topic_is_no_obstacle() {
+    let metadata = snapshot(&[feature("metadata.version", 30), tiering_of_t()]);
+    let site = formatted_with("deleted-tiered", vec![("cleaner-offset-checkpoint", Vec::new()), (SNAPSHOT_AT_2, metadata)]);
+    assert!(site.run(&mut site.command("check")).unwrap().contains("last written by Apache Kafka"));
+}
+
+#[test]
+fn kafkas_switch_for_storage_plugins_must_be_removed_before_going_back() {
+    let site = formatted_with("plugin-switch", Vec::new());
+    let options = ["-o", "remote.log.storage.system.enable=true", "-o", "remote.log.storage.url=file:///bucket"];
+    assert!(site.run(site.command("prepare-for-kafka").args(options)).unwrap_err().contains("remove that key"));
+}
+
 #[test]
 fn what_cannot_be_served_is_refused_untouched() {
     let (supported, started) = (|| feature("metadata.version", 30), || ("cleaner-offset-checkpoint", Vec::new()));
     // The entry for offset 1, followed by the zeros that Kafka preallocates.
     let index = [&1_u32.to_be_bytes()[..], &u32::try_from(segment(&[supported()]).len()).expect("small").to_be_bytes(), &[0; 64]].concat();
-    let (name, value) = ("remote.storage.enable".to_owned(), Some("true".to_owned()));
-    let tiered = Record::Config(ConfigRecord { resource_type: 2, resource_name: "t".to_owned(), name, value }).encode(0);
+    let topic = Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: Uuid([5; 16]) }).encode(0);
     let migrating = PreservedRecord::ZkMigrationState(ZkMigrationStateRecord { zk_migration_state: 1 }).encode(0);
     let registration = RegisterBrokerRecord { broker_id: BrokerId(3), log_dirs: vec![Uuid([5; 16])], ..Default::default() };
     let with_another_dir = Record::RegisterBroker(registration).encode(3);
@@ -90,7 +108,10 @@ fn what_cannot_be_served_is_refused_untouched() {
         ("unknown type 99", vec![(SNAPSHOT_AT_2, snapshot(&[supported()])[..100].to_vec()), (SEGMENT, segment(&[UNKNOWN]))]),
         ("ZooKeeper mode", vec![("meta.properties", b"version=0\nbroker.id=3\ncluster.id=c\n".to_vec())]),
         ("a migration from ZooKeeper", vec![started(), (SEGMENT, segment(&[migrating]))]),
-        ("topic t uses tiered storage of a Kafka plugin", vec![started(), (SNAPSHOT_AT_2, snapshot(&[supported(), tiered]))]),
+        (
+            "topic t uses tiered storage of a Kafka plugin",
+            vec![started(), (SNAPSHOT_AT_2, snapshot(&[supported(), topic, tiering_of_t()]))],
+        ),
         ("below 3.7-IV2", vec![started(), (SEGMENT, segment(&[feature("metadata.version", 14)]))]),
         ("older than Kafka 0.11", vec![started(), ("t-0/00000000000000000000.log", old_message)]),
         ("an interrupted compaction", vec![started(), ("t-0/00000000000000000000.log.swap", vec![])]),

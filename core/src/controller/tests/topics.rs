@@ -1,4 +1,6 @@
 use super::Bench;
+use crate::controller::image::Resource;
+use crate::controller::record::Record;
 use crate::error::ErrorCode as E;
 use crate::id::{BrokerId, PartitionIndex, ProducerId, Uuid};
 use crate::wire::api::create_partitions::{CreatePartitionsAssignment, CreatePartitionsRequest, CreatePartitionsTopic};
@@ -7,6 +9,7 @@ use crate::wire::api::create_topics::{
 };
 use crate::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use crate::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use crate::wire::records::metadata::ConfigRecord;
 
 fn topic(name: &str, partitions: i32, factor: i16) -> CreatableTopic {
     CreatableTopic { name: name.to_owned(), num_partitions: partitions, replication_factor: factor, ..Default::default() }
@@ -141,6 +144,31 @@ fn plans_see_what_is_planned_and_brokers_only_what_is_committed() {
     assert!(bench.controller.image().topic("t").is_none());
     bench.commit();
     assert!(bench.controller.image().topic("t").is_some());
+}
+
+fn config_of_t(name: &str, value: Option<&str>) -> Record {
+    Record::Config(ConfigRecord { resource_type: 2, resource_name: "t".to_owned(), name: name.to_owned(), value: value.map(str::to_owned) })
+}
+
+#[test]
+fn a_deletion_also_unsets_the_configs_for_kafka() {
+    let mut bench = Bench::new();
+    create(&mut bench, vec![configured("t", &[("retention.ms", Some("5"))])]);
+    let request = DeleteTopicsRequest { topic_names: vec!["t".to_owned()], ..Default::default() };
+    let records = bench.planner().delete_topics(5, &request).records;
+    assert!(matches!(records[0], Record::RemoveTopic(_)));
+    assert_eq!(records[1..], [config_of_t("retention.ms", None)]);
+    bench.propose(records);
+    bench.commit();
+    assert!(bench.controller.image().configured().all(|resource| *resource != Resource::topic("t")));
+}
+
+#[test]
+fn a_new_topic_does_not_get_the_configs_that_kafka_kept_of_a_deleted_one() {
+    let mut bench = Bench::new();
+    bench.propose(vec![config_of_t("retention.ms", Some("5")), config_of_t("segment.ms", Some("6"))]);
+    create(&mut bench, vec![configured("t", &[("segment.ms", Some("7"))])]);
+    assert_eq!(*bench.controller.image().properties(&Resource::topic("t")), [("segment.ms".to_owned(), "7".to_owned())].into());
 }
 
 #[test]

@@ -108,7 +108,8 @@ impl Metadata {
 
     /// What Kafka does in this cluster, and klamm cannot continue.
     pub(super) fn unserved(&self) -> Vec<String> {
-        let topics = self.image.configured().filter(|resource| resource.kind == ResourceKind::Topic);
+        // A snapshot of Kafka can hold the configs of a deleted topic.
+        let topics = self.image.configured().filter(|it| it.kind == ResourceKind::Topic && self.image.topic(&it.name).is_some());
         let is_on = |value: &String| value.trim().eq_ignore_ascii_case("true");
         let tiered = topics.filter(|topic| self.image.properties(topic).get("remote.storage.enable").is_some_and(is_on));
         let foreign = tiered.filter(|topic| self.image.remote_id(&topic.name).is_none());
