@@ -101,6 +101,7 @@ def run_pass(
         pause, start, client = workload.longest_pause(step)
         after, phase = min((max(start, step) - at, phase) for phase, at in phases.items() if at <= max(start, step))
         pause_text = f"longest pause {pause:.1f} s ({client}, from {after:.1f} s after {phase})"
+        pause_text += f", {workload.longest_pause(phases['the signal'], phases['the exit'])[0]:.1f} s during the shutdown"
         print(f"node {node}: {' to '.join(names)}; controller {controller}; {pause_text}{groups_text}", flush=True)
     return workload.longest_pause(began)[0]
 

@@ -3,6 +3,7 @@
 import atexit
 import itertools
 import json
+import math
 import os
 import subprocess
 import threading
@@ -173,10 +174,10 @@ class Workload:
 
         retry("waiting for the clients", attempt, 120)
 
-    def longest_pause(self, since: float) -> tuple[float, float, str]:
-        """Its length, its start and its client."""
-        streams = list(self._successes.items())
-        return max((end - start, start, name) for name, times in streams for start, end in itertools.pairwise(times) if end > since)
+    def longest_pause(self, since: float, until: float = math.inf) -> tuple[float, float, str]:
+        """Its length, its start and its client, among the pauses that overlap this period."""
+        pauses = ((start, end, name) for name, times in list(self._successes.items()) for start, end in itertools.pairwise(times))
+        return max((end - start, start, name) for start, end, name in pauses if end > since and start < until)
 
     def writes(self, partition: int) -> dict[str, list[float]]:
         """When each idempotent producer has succeeded in this partition of its topic."""
