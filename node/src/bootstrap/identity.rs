@@ -189,10 +189,12 @@ pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[
         let id = plan.metadata_id.filter(|_| is_metadata);
         match meta(path, fs).await? {
             None => todo.push((path, fs, id.unwrap_or_else(new_uuid), plan.checkpoint.clone().filter(|_| is_metadata))),
-            Some(_) if !plan.ignore_formatted => {
+            Some(meta) if !plan.ignore_formatted => {
                 return Err(format!(
-                    "{} is already formatted; use `--ignore-formatted` to skip it and format only the other directories",
-                    path.display()
+                    "{} is already formatted; use `--ignore-formatted` to skip it and format only the other directories, \
+                     or empty it if it should not belong to {}",
+                    path.display(),
+                    meta.owner
                 ));
             }
             Some(meta) if meta.owner != plan.owner => {

@@ -150,6 +150,9 @@ impl AssignorArg {
 impl Consume {
     pub(super) fn run(mut self) -> Result<(), Failure> {
         let shape = Shape::parse(&self.format);
+        if let Some(unknown) = shape.unknown_placeholder() {
+            eprintln!("klamm: warning: `{unknown}` is no placeholder, and is printed as it is; `klamm consume --help` lists them");
+        }
         let admin = self.bootstrap.admin()?;
         match self.bootstrap.properties(&UNUSED_KEYS).get("isolation.level").map(str::to_lowercase).as_deref() {
             Some("read_committed") => self.read_committed = true,

@@ -3,7 +3,7 @@
 mod partition;
 
 use super::Failure;
-use super::ask::{self, Bootstrap, accept, refusal, run};
+use super::ask::{self, Bootstrap, accept, briefly, refusal, run};
 use super::output::{Output, Table, columns, outln, printable};
 use super::produce::seed;
 use super::time;
@@ -19,7 +19,7 @@ use klamm_core::collections::SharedSort as _;
 use klamm_core::id::Offset;
 use klamm_core::protocol::Response;
 use klamm_core::wire::api::describe_transactions::{DescribeTransactionsRequest, TransactionState};
-use klamm_core::wire::api::list_transactions::{self, ListTransactionsRequest};
+use klamm_core::wire::api::list_transactions::{self, ListTransactionsRequest, ListTransactionsResponse};
 use std::time::Duration;
 
 /// List, describe and abort transactions
@@ -101,31 +101,44 @@ impl Transaction {
     }
 }
 
-/// The transactions of all brokers that match the request, each with its coordinator.
-async fn find(admin: &mut Admin, request: ListTransactionsRequest) -> Result<Vec<(Address, list_transactions::TransactionState)>, String> {
-    let mut found = Vec::new();
-    for broker in admin.metadata(Some(&[])).await?.brokers {
-        let at = ask::address(&broker);
-        let response = admin.send_to(&at, request.clone().into(), 0).await?;
-        let Response::ListTransactions(response) = response else { return Err(unexpected_response(&response)) };
-        accept(&format!("{at}: cannot list transactions"), response.error_code, None)?;
-        if let Some(state) = response.unknown_state_filters.first() {
-            let known = "Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit or CompleteAbort";
-            return Err(format!("`--state {}`: expected {known}", printable(state)));
+/// The transactions that match the request, each with its coordinator, and an error for each broker that did not list its own.
+async fn find(
+    admin: &mut Admin,
+    request: ListTransactionsRequest,
+) -> Result<(Vec<(Address, list_transactions::TransactionState)>, Vec<String>), String> {
+    let (mut found, mut problems) = (Vec::new(), Vec::new());
+    for at in admin.metadata(Some(&[])).await?.brokers.iter().map(ask::address) {
+        match transactions_at(admin, &at, request.clone()).await {
+            Ok(response) if !response.unknown_state_filters.is_empty() => {
+                let known = "Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit or CompleteAbort";
+                return Err(format!("`--state {}`: expected {known}", printable(&response.unknown_state_filters[0])));
+            }
+            Ok(response) => found.extend(response.transaction_states.into_iter().map(|state| (at.clone(), state))),
+            Err(why) => problems.push(format!("{at}: cannot list transactions: {why}")),
         }
-        found.extend(response.transaction_states.into_iter().map(|state| (at.clone(), state)));
     }
-    Ok(found)
+    Ok((found, problems))
+}
+
+/// A long list may take its time, once the broker has responded at all.
+async fn transactions_at(admin: &mut Admin, at: &Address, request: ListTransactionsRequest) -> Result<ListTransactionsResponse, String> {
+    briefly(super::program::Program::at(admin, at)).await?;
+    let response = admin.send_to(at, request.into(), 0).await?;
+    let Response::ListTransactions(response) = response else { return Err(unexpected_response(&response)) };
+    accept("refused", response.error_code, None).map(|()| response)
 }
 
 async fn list(admin: &mut Admin, state_filters: Vec<String>, output: Output) -> Result<(), String> {
-    let mut found = find(admin, ListTransactionsRequest { state_filters, ..Default::default() }).await?;
+    let (mut found, problems) = find(admin, ListTransactionsRequest { state_filters, ..Default::default() }).await?;
     found.shared_sort_by(|a, b| a.1.transactional_id.cmp(&b.1.transactional_id));
     let rows = found
         .into_iter()
         .map(|(at, it)| [it.transactional_id.into(), it.transaction_state.into(), it.producer_id.0.into(), at.to_string().into()]);
-    output.list(&Table::new(["TRANSACTIONAL ID", "STATE", "PRODUCER ID", "COORDINATOR"], rows), "no transactions found");
-    Ok(())
+    let table = Table::new(["TRANSACTIONAL ID", "STATE", "PRODUCER ID", "COORDINATOR"], rows);
+    if problems.is_empty() || !table.is_empty() {
+        output.list(&table, "no transactions found");
+    }
+    if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
 }
 
 async fn state(admin: &mut Admin, coordinator: &Address, id: &str) -> Result<TransactionState, String> {

@@ -3,6 +3,7 @@
 use crate::commands::parse;
 use crate::process::Site;
 use crate::security::klamm;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 #[test]
@@ -53,4 +54,38 @@ fn a_controller_becomes_a_voter_and_is_removed_again() {
 
     let error = klamm(&sites[1], &format!("cluster describe -b 127.0.0.1:{}", ports[0]), "").unwrap_err();
     assert!(error.contains("is a controller listener"), "{error}");
+}
+
+#[test]
+fn commands_name_the_nodes_that_are_down_and_keep_a_majority_of_the_voters() {
+    let listeners = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let controllers = listeners.map(|listener| listener.local_addr().unwrap().to_string());
+    let sites = [1, 2, 3].map(|id| {
+        let properties = format!(
+            "node.id={id}\nprocess.roles=broker,controller\nlog.dirs=data\ncontroller.listener.names=CONTROLLER
+             listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://{}\ncontroller.quorum.bootstrap.servers={}",
+            controllers[id - 1],
+            controllers.join(",")
+        );
+        Site::new(&format!("voters-down-{id}"), properties)
+    });
+    let new_id = || klamm(&sites[0], "id", "").unwrap().trim().to_owned();
+    let (cluster, voters) = (new_id(), [1, 2, 3].map(|id| format!("{id}@{}:{}", controllers[id - 1], new_id())).join(","));
+    for site in &sites[..2] {
+        site.run(site.command("format").args(["--cluster-id", &cluster, "--initial-controllers", &voters])).unwrap();
+    }
+    let mut nodes = [sites[0].serve(), sites[1].serve()];
+    let [address, frozen] = nodes.each_mut().map(|node| {
+        node.line_after("this broker is unfenced");
+        node.address()
+    });
+    let run = |line: &str| klamm(&sites[0], &format!("cluster {line} -b {address}"), "");
+
+    let error = run("remove-voter 2").unwrap_err();
+    assert!(error.contains("voter 3 is not in sync"), "{error}");
+    assert!(run("remove-voter 3").unwrap().contains("2 remain"));
+
+    nodes[1].signal(Signal::STOP);
+    let error = klamm(&sites[0], &format!("transaction list -b {address}"), "").unwrap_err();
+    assert!(error.contains(&format!("{frozen}: cannot list transactions: no response within")), "{error}");
 }

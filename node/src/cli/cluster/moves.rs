@@ -42,7 +42,7 @@ pub(super) struct Moves {
 impl Moves {
     pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
         let named = offsets::partitions_of_all(admin, &self.places).await?;
-        let mut moving = ongoing(admin).await?;
+        let mut moving = super::state::from_controller(ongoing(admin)).await?;
         let all = moving.len();
         moving.retain(|part, _| self.places.is_empty() || named.contains(part));
         if !self.cancel {

@@ -1,7 +1,7 @@
 //! Carries out a rebalance or a decommission. All progress is in the cluster, so a command may be interrupted and repeated.
 
 use super::plan::{Plan, Racks};
-use super::state::{partitions, quorum};
+use super::state::{from_controller, partitions, quorum};
 use super::{elections, moves, throttle};
 use crate::cli::ask::{accept, address};
 use crate::cli::configs::{self, BROKER};
@@ -11,6 +11,7 @@ use crate::client::admin::{Admin, unexpected_response};
 use clap::Args;
 use klamm_core::client::TopicPartition;
 use klamm_core::collections::SharedSort as _;
+use klamm_core::error::ErrorCode;
 use klamm_core::id::BrokerId;
 use klamm_core::protocol::{ApiKey, Request, Response};
 use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
@@ -110,6 +111,9 @@ impl Options {
         }
         self.execute(admin, &layout, &moves).await?;
         if self.dry_run {
+            for broker in brokers.iter().filter(|id| layout.metadata.brokers.iter().all(|it| it.node_id != **id)) {
+                outln!("broker {broker} is offline, and would be unregistered");
+            }
             return Ok(());
         }
         // A topic may have been created meanwhile.
@@ -169,14 +173,15 @@ impl Options {
 
 impl Layout {
     async fn read(admin: &mut Admin, topics: Option<&[String]>) -> Result<Self, String> {
-        let mut targets = moves::ongoing(admin).await?;
+        let mut targets = from_controller(moves::ongoing(admin)).await?;
         // The controller answered that, and a broker's metadata is a moment behind it.
         tokio::time::sleep(moves::POLL_INTERVAL).await;
         let metadata = admin.metadata(topics).await?;
         let (mut ranked, mut moving) = (Vec::new(), BTreeSet::new());
         for topic in &metadata.topics {
             let name = topic.name.as_deref().unwrap_or_default();
-            accept(&format!("`{name}`"), topic.error_code, None)?;
+            let message = (topic.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).then_some("the topic does not exist");
+            accept(&format!("`{name}`"), topic.error_code, message)?;
             for partition in topic.partitions.iter().filter(|it| !it.replica_nodes.is_empty()) {
                 let part = TopicPartition::new(name, partition.partition_index.0);
                 let target =

@@ -37,6 +37,15 @@ impl Shape {
             pattern => Self::Pattern(parts(pattern)),
         }
     }
+
+    /// The first `%` and letter in a pattern that is no placeholder.
+    pub(super) fn unknown_placeholder(&self) -> Option<&str> {
+        let Self::Pattern(parts) = self else { return None };
+        let mut texts = parts.iter().filter_map(|part| if let Part::Text(text) = part { Some(text) } else { None });
+        texts.find_map(|text| {
+            text.match_indices('%').find_map(|(at, _)| text.get(at..at + 2).filter(|it| it.as_bytes()[1].is_ascii_alphabetic()))
+        })
+    }
 }
 
 fn parts(pattern: &str) -> Vec<Part> {
@@ -167,5 +176,11 @@ mod tests {
         check("%k\\t%v\\n", "k\ta \"b\"\n");
         check("%s", "a \"b\"\n");
         check("100%", "100%\n");
+    }
+
+    #[test]
+    fn only_a_letter_after_a_percent_sign_is_an_unknown_placeholder() {
+        assert_eq!(Shape::parse("%k 5% %é %z %v").unknown_placeholder(), Some("%z"));
+        assert_eq!(Shape::parse("%k 5% %é %v%").unknown_placeholder(), None);
     }
 }

@@ -79,7 +79,13 @@ pub(super) async fn abort(admin: &mut Admin, part: &TopicPartition, start: Offse
 
 /// The transactional id whose coordinator is going to end this producer's transaction in the partition.
 async fn owner(admin: &mut Admin, part: &TopicPartition, producer: ProducerId) -> Result<Option<String>, String> {
-    for (at, listed) in super::find(admin, ListTransactionsRequest { producer_id_filters: vec![producer], ..Default::default() }).await? {
+    let (found, problems) =
+        super::find(admin, ListTransactionsRequest { producer_id_filters: vec![producer], ..Default::default() }).await?;
+    // The coordinator may be among the brokers that did not respond.
+    if !problems.is_empty() {
+        return Err(problems.join("\n"));
+    }
+    for (at, listed) in found {
         let state = super::state(admin, &at, &listed.transactional_id).await?;
         if super::partitions(&state).any(|open| open == *part) {
             return Ok(Some(listed.transactional_id));
