@@ -28,6 +28,11 @@ impl Switch {
         let log = view.log(partition).filter(|log| at.parse() == Ok(log.end().0))?;
         Some(Self { folder: folder.to_owned(), dirs: [partition.dir, dir], offsets: log.start()..log.end() })
     }
+
+    /// The move has failed, and the replica is back online in its former directory.
+    pub(super) fn is_abandoned(&self, view: View<'_>) -> bool {
+        view.partitions().any(|p| p.dir == self.dirs[0] && p.open_log().is_some() && p.folder() == self.folder)
+    }
 }
 
 impl Oracle {

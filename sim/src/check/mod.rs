@@ -417,6 +417,7 @@ impl Oracle {
             }
             _ => {}
         }
+        self.seen(node).switches.retain(|_, switch| !switch.is_abandoned(view));
     }
 
     /// A node's store has done something.
