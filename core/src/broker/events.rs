@@ -12,6 +12,8 @@ use super::metadata::MetadataEvent;
 use super::replica::{Leadership, ReplicaEvent};
 use crate::broker::Effect;
 use crate::config::limits::Limits;
+use crate::controller::Change;
+use crate::controller::image::ResourceKind;
 use crate::id::CallId;
 use crate::mutant;
 use crate::partition::TRANSACTIONS_TOPIC;
@@ -86,7 +88,7 @@ impl Broker {
         }
     }
 
-    /// Gives the components the limits of the current image. Commits change it, and so do snapshots.
+    /// Gives the components the limits of the current image. Broker configs change them, and so do snapshots.
     fn refresh_limits(&mut self) {
         let (cx, image) = (&mut self.cx, self.metadata.image());
         let limits = Limits::new(image.layers(cx.config()));
@@ -99,7 +101,10 @@ impl Broker {
     }
 
     fn on_metadata_event(&mut self, event: MetadataEvent) {
-        self.refresh_limits();
+        let is_broker_config = |change: &Change| matches!(change, Change::Configured { resource } if resource.kind == ResourceKind::Broker);
+        if !matches!(&event, MetadataEvent::Committed { changes, .. } if !changes.iter().any(is_broker_config)) {
+            self.refresh_limits();
+        }
         let Self { cx, replicas, metadata, api, .. } = self;
         match event {
             MetadataEvent::Loaded => {

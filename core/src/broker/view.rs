@@ -5,8 +5,8 @@ use super::api::client_metrics::PushedMetrics;
 use super::context::{Phase, SecurityCounts};
 use super::maintenance::ScrubGauges;
 use super::replica::METADATA;
-use crate::collections::SortedMap;
 use crate::config::limits::Limits;
+use crate::config::{Layers, TopicConfig};
 use crate::controller::{DirCondition, Image};
 use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
 use crate::log::Log;
@@ -248,21 +248,28 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Names a dynamic config whose value in use is not the one that follows from `image`.
+    /// The configs beneath those of its topics.
     #[doc(hidden)]
     #[must_use]
-    pub fn outdated_config(&self) -> Option<String> {
-        let (cx, image, replicas) = (&self.broker.cx, self.image(), &self.broker.replicas);
-        let mut configs = SortedMap::new();
-        let is_outdated = |partition: &&Partition| {
-            let min_isr = partition.leader().and_then(Leader::isr).map(Isr::min);
-            let current = configs.entry(partition.id.topic).or_insert_with(|| image.topic_config(&partition.topic, cx.config()));
-            image.topic_by_id(partition.id.topic).is_some()
-                && (*partition.config != *current || min_isr.is_some_and(|min| min != partition.config.min_insync_replicas as usize))
-        };
-        let limits = (replicas.limits() != Limits::new(image.layers(cx.config()))).then_some("the limits");
-        let rates = (!replicas.has_current_quotas(cx, image)).then_some("the replication quotas");
-        limits.or(rates).map(str::to_owned).or_else(|| self.partitions().find(is_outdated).map(Partition::folder))
+    pub fn layers(&self) -> Layers<'a> {
+        self.image().layers(self.broker.cx.config())
+    }
+
+    /// Names a dynamic broker config whose value in use is not the one that follows from `image`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outdated_broker_config(&self) -> Option<&'static str> {
+        let replicas = &self.broker.replicas;
+        let limits = (replicas.limits() != Limits::new(self.layers())).then_some("the limits");
+        limits.or((!replicas.has_current_quotas(&self.broker.cx, self.image())).then_some("the replication quotas"))
+    }
+
+    /// Whether a replica and its ISR use this config.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uses_config(&self, partition: &Partition, config: &TopicConfig) -> bool {
+        let min_isr = partition.leader().and_then(Leader::isr).map(Isr::min);
+        *partition.config == *config && min_isr.is_none_or(|min| min == config.min_insync_replicas as usize)
     }
 
     /// The brokers that it reports as unreachable.

@@ -199,8 +199,7 @@ impl Tombstones {
 impl Truth {
     /// Whether a replica has a committed batch, or what cleaners may have left of it, here or where it was fetched from.
     pub(super) fn is_in(&self, replica: &Replica, base: Offset, whole: &Held) -> bool {
-        let left = replica.content.get(&base);
-        replica.holds(base, whole) || self.keys.as_ref().is_some_and(|keys| keys.allow(whole, left, &keys.expired))
+        replica.holds(base, whole) || self.keys.as_ref().is_some_and(|keys| keys.allow(whole, replica.content.get(&base), &keys.expired))
     }
 
     /// Whether a batch is what cleaners may have left of the committed one at its place.

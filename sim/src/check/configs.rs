@@ -3,22 +3,62 @@
 use super::{IMAGES_COMPARED_UP_TO, Oracle};
 use crate::world::trace::Trace;
 use klamm_core::broker::View;
+use klamm_core::collections::SortedMap;
+use klamm_core::config::{Properties, TopicConfig};
+use klamm_core::controller::image::Resource;
+use klamm_core::id::Uuid;
 use klamm_core::invariant::Verdict;
-use std::hash::{Hash as _, Hasher as _};
+use std::hash::{Hash, Hasher as _};
+
+/// What one node's configs were last compared with. Deriving a config is expensive, so each is kept with the hash of its sources.
+#[derive(Debug, Default)]
+pub(super) struct Expected {
+    /// The hash of all overrides and the number of replicas.
+    all: Option<u64>,
+    /// The hash of the process and its broker configs.
+    broker: Option<u64>,
+    topics: SortedMap<Uuid, (u64, TopicConfig)>,
+}
 
 impl Oracle {
-    /// A node has applied metadata. Deriving its configs is expensive, so it waits for a change of an override or of the number of replicas.
+    /// A node has applied metadata.
     pub(super) fn see_configs(&mut self, node: u32, view: View<'_>) -> Verdict {
-        let image = view.image();
-        if image.counts().0.pow(2) > IMAGES_COMPARED_UP_TO || !view.is_serving() {
+        if view.image().counts().0.pow(2) > IMAGES_COMPARED_UP_TO || !view.is_serving() {
             return Ok(());
         }
-        let mut hasher = Trace::default();
-        image.configured().for_each(|resource| (resource, image.properties(resource)).hash(&mut hasher));
-        (view.incarnation(), view.partitions().count()).hash(&mut hasher);
-        if self.seen(node).configs.replace(hasher.finish()) == Some(hasher.finish()) {
-            return Ok(());
-        }
-        view.outdated_config().map_or(Ok(()), |what| Err(format!("a config in use differs from the metadata [{what}]")))
+        let outdated = self.seen(node).configs.outdated(view);
+        outdated.map_or(Ok(()), |what| Err(format!("a config in use differs from the metadata [{what}]")))
     }
+}
+
+impl Expected {
+    fn outdated(&mut self, view: View<'_>) -> Option<String> {
+        let (image, layers) = (view.image(), view.layers());
+        let overrides: Vec<(&Resource, &Properties)> = image.configured().map(|it| (it, image.properties(it))).collect();
+        let all = hash(&(overrides, view.incarnation(), view.partitions().count()));
+        if self.all.replace(all) == Some(all) {
+            return None;
+        }
+        let broker = hash(&(view.incarnation(), layers.broker, layers.cluster));
+        if self.broker.replace(broker) != Some(broker) {
+            self.topics.clear();
+        }
+        for partition in view.partitions().filter(|partition| image.topic_by_id(partition.id.topic).is_some()) {
+            let own = image.properties(&Resource::topic(&partition.topic));
+            let (topic, sources) = (partition.id.topic, hash(own));
+            if self.topics.get(&topic).is_none_or(|(known, _)| *known != sources) {
+                self.topics.insert(topic, (sources, TopicConfig::new(own, layers)));
+            }
+            if !view.uses_config(partition, &self.topics[&topic].1) {
+                return Some(partition.folder());
+            }
+        }
+        view.outdated_broker_config().map(str::to_owned)
+    }
+}
+
+fn hash(value: &impl Hash) -> u64 {
+    let mut hasher = Trace::default();
+    value.hash(&mut hasher);
+    hasher.finish()
 }

@@ -66,6 +66,8 @@ use truth::Truth;
 /// The file with a voter's vote.
 const ELECTION_FILE: &str = "__cluster_metadata-0/quorum-state";
 
+const MIN_ISR: &str = "min.insync.replicas";
+
 /// All images are compared while the product of brokers and topics is below this.
 const IMAGES_COMPARED_UP_TO: usize = 100_000;
 
@@ -108,8 +110,7 @@ struct Seen {
     /// Logs that are being deleted.
     deleting: SortedMap<Ticket, (PartitionId, Replica)>,
     applied: Offset,
-    /// The hash of the configs that were last compared with those in use.
-    configs: Option<u64>,
+    configs: configs::Expected,
     /// It lost what was durable. The registration of a process that began since then says so; one of a process before may still be decided.
     has_lost: bool,
     /// What it lost with its second disk, the same way.
@@ -732,7 +733,7 @@ impl Oracle {
         if before.counts().0 + changed.iter().filter(|topic| before.topic_by_id(topic.id).is_none()).count() != image.counts().0 {
             self.deleted.extend(before.topics().filter(|topic| image.topic_by_id(topic.id).is_none()).map(|topic| topic.name.to_string()));
         }
-        let is_reconfigured = |of: &Resource| image.properties(of) != before.properties(of);
+        let is_reconfigured = |of: &Resource| image.properties(of).get(MIN_ISR) != before.properties(of).get(MIN_ISR);
         if image.has_elr() != before.has_elr() || image.configured().chain(before.configured()).any(is_reconfigured) {
             changed = image.topics().collect();
         }
@@ -802,7 +803,7 @@ pub(crate) fn is_at_hand(image: &Image, decided: &Decided, member: BrokerId) -> 
 
 /// `min.insync.replicas` of a topic as it is set there, if it is.
 fn min_isr(image: &Image, topic: &str) -> Option<usize> {
-    image.properties(&Resource::topic(topic)).get("min.insync.replicas")?.parse().ok().filter(|_| image.has_elr())
+    image.properties(&Resource::topic(topic)).get(MIN_ISR)?.parse().ok().filter(|_| image.has_elr())
 }
 
 fn fingerprint<'a>(view: View<'a>, partition: &'a Partition) -> Option<Fingerprint> {

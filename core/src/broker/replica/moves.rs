@@ -547,10 +547,9 @@ impl ReplicaManager {
     /// Asserts that exactly one of a replica's two logs is stale: the future log, until the switch begins.
     pub(super) fn check_moves(&self, cx: &Context) {
         // This runs after every input in simulation, and the entries below are expensive to build.
-        if self.storage.stale().is_empty() && self.moves.active.is_empty() {
-            return;
-        }
-        for partition in self.table.values().filter(|partition| !self.has_no_log(cx, partition)) {
+        let topics: SortedSet<_> =
+            self.storage.stale().iter().map(|log| log.topic).chain(self.moves.active.keys().map(|id| id.topic)).collect();
+        for partition in topics.into_iter().flat_map(|topic| self.table.of_topic(topic)).filter(|it| !self.has_no_log(cx, it)) {
             let attempt = self.moves.active.get(&partition.id);
             let is_stale = |dir| self.storage.stale().contains(&stale_entry(cx, partition, dir));
             let is_switching = attempt.is_some_and(|m| m.stage == Stage::Switching);

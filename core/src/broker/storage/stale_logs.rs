@@ -88,10 +88,6 @@ impl StaleLogs {
         })
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
     pub(crate) fn iter(&self) -> impl Iterator<Item = &StaleLog> {
         self.entries.iter()
     }

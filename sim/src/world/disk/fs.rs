@@ -2,7 +2,7 @@
 
 use super::descriptors::{Descriptor, Descriptors};
 use super::watch::Change;
-use super::{Bites, Cost, Faults, NameChange, Pace, State, below, folder_of};
+use super::{Bites, Cost, Faults, Ino, NameChange, Pace, State, below, folder_of};
 use crate::world::chance::{Chance, Matter};
 use crate::world::disk::inode::{Inode, SECTOR};
 use bytes::Bytes;
@@ -35,7 +35,7 @@ pub struct Disk {
 #[derive(Clone)]
 pub struct Handle {
     disk: Disk,
-    ino: u64,
+    ino: Ino,
     _descriptor: Arc<Descriptor>,
     /// Dropping the last clone gives the lock back.
     _lock: Option<Arc<Lock>>,
@@ -134,7 +134,7 @@ impl Disk {
     /// The former paths of the files that have no name any more, and that the process keeps open.
     pub(crate) fn deleted_but_open(&self) -> Vec<String> {
         let (open, state) = (self.descriptors.files(), self.lock_state());
-        let deleted = open.into_iter().filter(|(ino, _)| state.inodes.get(ino).is_some_and(|inode| inode.path.is_none()));
+        let deleted = open.into_iter().filter(|(ino, _)| state.inodes[*ino].path.is_none());
         // Compaction replaces a file of the same name again and again.
         deleted.map(|(ino, path)| format!("{path}, inode {ino:?}")).collect()
     }
@@ -147,7 +147,7 @@ impl Disk {
     /// All files, with their sizes, in order of their paths.
     pub fn files(&self) -> Vec<(String, u64)> {
         let state = self.lock_state();
-        let file = |(path, ino): (&String, &Option<u64>)| Some((path.clone(), state.inodes[&(*ino)?].size()));
+        let file = |(path, ino): (&String, &Option<Ino>)| Some((path.clone(), state.inodes[(*ino)?].size()));
         state.names.iter().filter_map(file).collect()
     }
 
@@ -161,7 +161,7 @@ impl Disk {
     pub fn has_unsynced(&self, folder: &str) -> bool {
         let state = self.lock_state();
         let is_log = |path: &str| path.ends_with(".log") && path.rsplit_once('/').is_some_and(|(of, _)| of == folder);
-        let mut logs = state.names.iter().filter(|(path, _)| is_log(path)).filter_map(|(_, ino)| state.inodes.get(&(*ino)?));
+        let mut logs = state.names.iter().filter(|(path, _)| is_log(path)).filter_map(|(_, ino)| state.inodes.get((*ino)?));
         logs.any(|log| log.dirty() > 0)
     }
 
@@ -170,7 +170,7 @@ impl Disk {
     pub fn content(&self, path: &str) -> Option<Bytes> {
         let state = self.lock_state();
         let ino = (*state.names.get(path)?)?;
-        Some(Bytes::copy_from_slice(state.inodes[&ino].bytes()))
+        Some(Bytes::copy_from_slice(state.inodes[ino].bytes()))
     }
 
     /// The same, if no loss of power can take its name or any of them.
@@ -178,34 +178,34 @@ impl Disk {
     pub fn durable_content(&self, path: &str) -> Option<Bytes> {
         let state = self.lock_state();
         let ino = (*state.names.get(path).filter(|ino| state.durable.get(path) == Some(ino))?)?;
-        Some(&state.inodes[&ino]).filter(|file| file.dirty() == 0).map(|file| Bytes::copy_from_slice(file.bytes()))
+        Some(&state.inodes[ino]).filter(|file| file.dirty() == 0).map(|file| Bytes::copy_from_slice(file.bytes()))
     }
 
     /// A file's bytes as of its last sync.
     pub(crate) fn synced_content(&self, path: &str) -> Option<Bytes> {
         let state = self.lock_state();
         let ino = (*state.durable.get(path)?)?;
-        Some(Bytes::copy_from_slice(state.inodes[&ino].synced_bytes()))
+        Some(Bytes::copy_from_slice(state.inodes[ino].synced_bytes()))
     }
 
     /// The files of a folder with their bytes, as the running process sees them.
     #[must_use]
     pub fn contents(&self, folder: &str) -> Vec<(String, Bytes)> {
         let state = self.lock_state();
-        let file = |(path, ino): (&String, &Option<u64>)| Some((path.clone(), Bytes::copy_from_slice(state.inodes[&(*ino)?].bytes())));
+        let file = |(path, ino): (&String, &Option<Ino>)| Some((path.clone(), Bytes::copy_from_slice(state.inodes[(*ino)?].bytes())));
         below(&state.names, folder).filter_map(file).collect()
     }
 
     /// A file's bytes as they would be without rot.
     pub(crate) fn written_content(&self, path: &str) -> Option<Bytes> {
         let state = self.lock_state();
-        Some(state.inodes[&state.file(path).ok()?].written_bytes().into())
+        Some(state.inodes[state.file(path).ok()?].written_bytes().into())
     }
 
     /// The same for the files of a folder.
     pub(crate) fn written_contents(&self, folder: &str) -> Vec<(String, Bytes)> {
         let state = self.lock_state();
-        below(&state.names, folder).filter_map(|(path, ino)| Some((path.clone(), state.inodes[&(*ino)?].written_bytes().into()))).collect()
+        below(&state.names, folder).filter_map(|(path, ino)| Some((path.clone(), state.inodes[(*ino)?].written_bytes().into()))).collect()
     }
 
     /// One bit of the file flips, durably.
@@ -234,7 +234,7 @@ impl Disk {
     /// The positions that `spoil_bit` has changed.
     pub(crate) fn spoilt_bytes(&self, path: &str) -> Vec<usize> {
         let state = self.lock_state();
-        state.file(path).iter().flat_map(|ino| &state.inodes[ino].spoilt).map(|(at, _)| *at).collect()
+        state.file(path).iter().flat_map(|ino| &state.inodes[*ino].spoilt).map(|(at, _)| *at).collect()
     }
 
     /// Undoes `spoil_bit` in a file that has not been written since.
@@ -277,7 +277,7 @@ impl Disk {
     fn spoil(&self, path: &str, how: impl FnOnce(&mut Inode)) {
         let mut state = self.lock_state();
         let Some(Some(ino)) = state.names.get(path).copied() else { return };
-        how(state.inodes.get_mut(&ino).expect("a name has its inode"));
+        how(&mut state.inodes[ino]);
         state.bites.rotten += 1;
     }
 
@@ -285,26 +285,21 @@ impl Disk {
     pub fn restore(&self, prefix: &str) -> bool {
         let State { names, inodes, .. } = &mut *self.lock_state();
         let meant = names.iter().filter(|(path, _)| path.starts_with(prefix)).filter_map(|(_, ino)| *ino);
-        meant.filter(|ino| inodes.get_mut(ino).is_some_and(Inode::restore)).count() > 0
+        meant.filter(|ino| inodes[*ino].restore()).count() > 0
     }
 
     /// Whether a file still holds a bit that flipped.
     #[must_use]
     pub fn is_rotten(&self) -> bool {
         let state = self.lock_state();
-        state.bites.rotten > 0 && state.names.values().flatten().any(|ino| state.inodes[ino].is_rotten())
+        state.bites.rotten > 0 && state.names.values().flatten().any(|ino| state.inodes[*ino].is_rotten())
     }
 
     /// The paths of the files that hold a bit that flipped.
     #[must_use]
     pub fn flipped(&self) -> Vec<String> {
         let state = self.lock_state();
-        state
-            .names
-            .iter()
-            .filter(|(_, ino)| ino.is_some_and(|ino| state.inodes[&ino].has_flipped()))
-            .map(|(path, _)| path.clone())
-            .collect()
+        state.names.iter().filter(|(_, ino)| ino.is_some_and(|ino| state.inodes[ino].has_flipped())).map(|(path, _)| path.clone()).collect()
     }
 
     fn alive(&self) -> Result<MutexGuard<'_, State>> {
@@ -315,13 +310,13 @@ impl Disk {
         if state.faults.broken { Err(io_error()) } else { Ok(state) }
     }
 
-    fn handle(&self, ino: u64, path: &str) -> Handle {
+    fn handle(&self, ino: Ino, path: &str) -> Handle {
         Handle { disk: self.clone(), ino, _descriptor: Arc::new(self.descriptors.open(ino, path)), _lock: None }
     }
 }
 
 impl State {
-    fn file(&self, path: &str) -> Result<u64> {
+    fn file(&self, path: &str) -> Result<Ino> {
         match self.names.get(path) {
             Some(Some(ino)) => Ok(*ino),
             Some(None) => Err(ErrorKind::IsADirectory.into()),
@@ -329,15 +324,14 @@ impl State {
         }
     }
 
-    fn make(&mut self, path: &str) -> Result<u64> {
+    fn make(&mut self, path: &str) -> Result<Ino> {
         let folder = folder_of(path);
         if !folder.is_empty() && self.names.get(folder) != Some(&None) {
             return Err(ErrorKind::NotFound.into());
         }
         self.find_room_for(path)?;
-        let ino = self.next_ino;
-        self.next_ino += 1;
-        self.inodes.insert(ino, Inode::default());
+        let ino = self.inodes.len();
+        self.inodes.push(Inode::default());
         self.change(NameChange::Add { path: path.to_owned(), ino: Some(ino) });
         Ok(ino)
     }
@@ -461,10 +455,10 @@ impl Fs for Disk {
         let all: Box<dyn Iterator<Item = _> + Send> =
             if path.is_empty() { Box::new(state.names.iter()) } else { Box::new(below(&state.names, path)) };
         let inside = all.filter(|(other, _)| folder_of(other) == path);
-        let entry = |(other, node): (&String, &Option<u64>)| Entry {
+        let entry = |(other, node): (&String, &Option<Ino>)| Entry {
             name: other.rsplit('/').next().expect("a split has a last part").to_owned(),
             is_dir: node.is_none(),
-            len: node.map_or(0, |ino| state.inodes[&ino].size()),
+            len: node.map_or(0, |ino| state.inodes[ino].size()),
         };
         Ok(inside.map(entry).collect())
     }
@@ -512,7 +506,7 @@ impl Handle {
     }
 
     fn inode<'a>(&self, state: &'a mut State) -> Result<&'a mut Inode> {
-        state.inodes.get_mut(&self.ino).ok_or_else(|| ErrorKind::NotFound.into())
+        state.inodes.get_mut(self.ino).ok_or_else(|| ErrorKind::NotFound.into())
     }
 }
 
@@ -555,7 +549,7 @@ impl File for Handle {
 
     /// One range in eight has left the page cache.
     fn is_warm(&self, at: u64, len: usize) -> bool {
-        !(self.ino + at + len as u64).is_multiple_of(8)
+        !(self.ino as u64 + at + len as u64).is_multiple_of(8)
     }
 
     async fn warm(&self, _at: u64, len: usize) -> Result<()> {

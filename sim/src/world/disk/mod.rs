@@ -106,7 +106,8 @@ impl Bites {
     }
 }
 
-type Ino = u64;
+/// An index into `State::inodes`.
+type Ino = usize;
 
 /// A change of a folder's names that is not durable yet.
 #[derive(Clone, Debug)]
@@ -125,8 +126,8 @@ struct State {
     torn: Lot,
     /// Grows with each crash: handles of before it are dead.
     life: u64,
-    next_ino: Ino,
-    inodes: SortedMap<Ino, Inode>,
+    /// Every file that was ever created.
+    inodes: Vec<Inode>,
     /// Path → inode; folders have none. As the running process sees it.
     names: SortedMap<String, Option<Ino>>,
     /// As a crash would leave it at the least.
@@ -185,8 +186,7 @@ impl State {
             loss,
             torn,
             life: 0,
-            next_ino: 0,
-            inodes: SortedMap::new(),
+            inodes: Vec::new(),
             names: SortedMap::new(),
             durable: SortedMap::new(),
             changes: SortedMap::new(),
@@ -203,12 +203,12 @@ impl State {
 
     /// Bytes of all files that have a name, counted one by one.
     fn count_used(&self) -> u64 {
-        self.names.values().flatten().map(|ino| self.inodes[ino].size()).sum()
+        self.names.values().flatten().map(|ino| self.inodes[*ino].size()).sum()
     }
 
     /// Changes a file's bytes.
     fn change_file(&mut self, ino: Ino, change: impl FnOnce(&mut Inode)) -> Option<()> {
-        let inode = self.inodes.get_mut(&ino)?;
+        let inode = self.inodes.get_mut(ino)?;
         let before = inode.size();
         change(inode);
         if inode.path.is_some() {
@@ -219,14 +219,14 @@ impl State {
 
     fn record_path(&mut self, path: &str) {
         if let Some(Some(ino)) = self.names.get(path) {
-            self.inodes.get_mut(ino).expect("a name has its inode").path = Some(path.into());
+            self.inodes[*ino].path = Some(path.into());
         }
     }
 
     /// A file loses its name; who holds it open still sees it.
     fn unlink(&mut self, path: &str) {
         let Some(Some(ino)) = self.names.remove(path) else { return };
-        let inode = self.inodes.get_mut(&ino).expect("a name has its inode");
+        let inode = &mut self.inodes[ino];
         inode.path = None;
         self.used -= inode.size();
     }
@@ -309,8 +309,8 @@ impl State {
             changes.truncate(kept);
             changes.into_iter().for_each(|change| self.settle(change));
         }
-        for (ino, inode) in &mut self.inodes {
-            let lost = inode.crash(|| rng::stream(salt, paths.get(ino).map_or("", String::as_str)));
+        for (ino, inode) in self.inodes.iter_mut().enumerate() {
+            let lost = inode.crash(|| rng::stream(salt, paths.get(&ino).map_or("", String::as_str)));
             self.bites.lost_writes += u64::from(lost.writes > 0);
             self.bites.torn_writes += lost.torn;
         }
@@ -319,7 +319,7 @@ impl State {
         self.durable = names.iter().filter(|(path, _)| has_folders(path, &names)).map(|(path, node)| (path.clone(), *node)).collect();
         self.names = self.durable.clone();
         let alive: SortedSet<Ino> = self.names.values().flatten().copied().collect();
-        self.inodes.retain(|ino, _| alive.contains(ino));
+        (0..self.inodes.len()).filter(|ino| !alive.contains(ino)).for_each(|ino| self.inodes[ino] = Inode::default());
         names.keys().for_each(|path| self.record_path(path));
         self.used = self.count_used();
     }

@@ -31,12 +31,12 @@ pub(crate) struct Image<'a>(&'a State);
 impl<'a> Image<'a> {
     /// The file that a process finds under this name.
     pub(crate) fn file(self, path: &str) -> Option<&'a Inode> {
-        self.0.inodes.get(&(*self.0.names.get(path)?)?)
+        self.0.inodes.get((*self.0.names.get(path)?)?)
     }
 
     /// The file that has this name if all unsynced changes of folders are lost.
     pub(crate) fn durable_file(self, path: &str) -> Option<&'a Inode> {
-        self.0.inodes.get(&(*self.0.durable.get(path).filter(|_| has_folders(path, &self.0.durable))?)?)
+        self.0.inodes.get((*self.0.durable.get(path).filter(|_| has_folders(path, &self.0.durable))?)?)
     }
 
     /// The file that has this name in both cases.

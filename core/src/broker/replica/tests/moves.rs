@@ -47,7 +47,7 @@ fn a_failed_move_leaves_the_replica_in_place() {
     f.complete(|op| matches!(op, StoreOp::Create { dir: DirId(1), .. }), Err(StoreFault::Full));
     f.flush();
     assert_eq!((f.replicas.get(T0).unwrap().dir, f.replicas.moving().count()), (DirId(0), 0));
-    assert!(f.replicas.leader(T0).is_some() && f.replicas.storage.stale().is_empty());
+    assert!(f.replicas.leader(T0).is_some() && f.replicas.storage.stale().iter().next().is_none());
 }
 
 #[test]
