@@ -12,12 +12,12 @@ use bytes::Bytes;
 use klamm_core::broker::View;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::coordinator::Rebuilt;
-use klamm_core::id::{LogId, Offset, ProducerId, Ticket};
+use klamm_core::id::{LogId, Offset, PartitionIndex, ProducerId, Ticket};
 use klamm_core::invariant::Verdict;
 use klamm_core::log::Log;
 use klamm_core::log::clean::Terms;
 use klamm_core::log::producers::Producers;
-use klamm_core::partition::{OFFSETS_TOPIC, Partition};
+use klamm_core::partition::{OFFSETS_TOPIC, Partition, PartitionId};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Record;
@@ -41,6 +41,8 @@ pub(super) struct Keys {
     pub(super) expired: SortedSet<Offset>,
     /// The latest wall clock time of a cleaning, in ms.
     cleaned_at: i64,
+    /// No replica has been cleaned beyond this offset.
+    cleaned_until: Offset,
 }
 
 /// `producer.id.expiration.ms`
@@ -228,6 +230,7 @@ impl Oracle {
         if let Some(keys) = self.truths.get_mut(&id).and_then(|truth| truth.keys.as_mut()) {
             keys.expired.extend(expired);
             keys.cleaned_at = keys.cleaned_at.max(terms.wall.0);
+            keys.cleaned_until = keys.cleaned_until.max(until);
         }
         if until > high.min(active) {
             let what =
@@ -235,6 +238,14 @@ impl Oracle {
             return Err(format!("{}: {what}", partition.folder()));
         }
         Ok(())
+    }
+
+    /// The committed records of a topic's partition 0 that some replica's cleaner has passed, and was allowed to remove.
+    pub(crate) fn removable(&self, topic: &str) -> Vec<Offset> {
+        let truth = self.image().topic(topic).and_then(|topic| self.truths.get(&PartitionId { topic: topic.id, index: PartitionIndex(0) }));
+        let Some(Truth { content, keys: Some(keys), .. }) = truth else { return Vec::new() };
+        let records = content.range(..keys.cleaned_until).filter_map(|(_, held)| held.batch.as_ref()).flat_map(records_of);
+        records.filter(|record| keys.may_go(record, &keys.expired)).map(|record| record.offset).collect()
     }
 
     /// The log that a node has cleaned, if that is what its store has done.

@@ -3,7 +3,7 @@
 use super::DELIVERIES_MAX;
 use crate::workload::script::{Delivery, Outcome};
 use klamm_core::collections::SortedMap;
-use klamm_core::id::LeaderEpoch;
+use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::time::Instant;
 
 /// A time, and a bound of the leader epoch at that time.
@@ -15,6 +15,8 @@ struct History {
     deliveries: i16,
     /// A member has sent an accept or a reject.
     is_processed: bool,
+    /// Compaction may have removed it from an earlier leader, although the last one still has it.
+    is_removable: bool,
     /// When a broker had confirmed that, with the highest epoch that it may have led in.
     confirmed: Option<Moment>,
     /// The node of its latest delivery, and when that fetch was sent and answered.
@@ -77,16 +79,34 @@ impl Ledger {
         }
     }
 
+    pub(crate) fn on_compacted(&mut self, topic: &'static str, removable: &[Offset]) {
+        removable.iter().for_each(|offset| self.records.entry((topic, offset.0)).or_default().is_removable = true);
+    }
+
     /// Checks a record below the group's start offset.
     pub(crate) fn check(&self, topic: &'static str, offset: i64, is_aborted: bool) -> Outcome {
         let history = self.records.get(&(topic, offset)).copied().unwrap_or_default();
         let deliveries_max = i64::from(history.deliveries) + self.unanswered.get(topic).unwrap_or(&0);
         if is_aborted && history.deliveries > 0 {
             Err(format!("an aborted record was delivered with read_committed [offset {offset} of {topic}]"))
-        } else if !is_aborted && !history.is_processed && deliveries_max < DELIVERIES_MAX.into() {
+        } else if !is_aborted && !history.is_processed && !history.is_removable && deliveries_max < DELIVERIES_MAX.into() {
             Err(format!("a record was skipped [offset {offset} of {topic}, after at most {deliveries_max} deliveries]"))
         } else {
             Ok(())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_removable_record_may_go_undelivered() {
+        let mut ledger = Ledger::default();
+        ledger.on_compacted("keyed", &[Offset(1)]);
+        ledger.check("keyed", 1, false).unwrap();
+        assert!(ledger.check("keyed", 2, false).unwrap_err().contains("skipped"));
+        assert!(ledger.check("other", 1, false).unwrap_err().contains("skipped"));
     }
 }

@@ -15,6 +15,7 @@ use crate::check::Oracle;
 use crate::check::at_rest::Resources;
 use crate::plan::SECOND;
 use crate::plan::current::Plan;
+use crate::plan::transactions::KEYED;
 use crate::random::Random as _;
 use crate::workload::clients::{IDLE_PHASES, SCENARIOS};
 use crate::workload::scenarios::{self, Scenario, Start};
@@ -71,6 +72,8 @@ impl<T: Tier> IdlePhases<'_, T> {
             self.play(&[(17, scenarios::SINGLE_REPLICA), (18, scenarios::QUOTAS), (24, scenarios::CLIENT_METRICS)]).await?;
         }
         if self.plan.has_share_group() {
+            let removable = self.tier.oracle(|oracle| oracle.removable(KEYED));
+            self.book.borrow_mut().share.on_compacted(KEYED, &removable);
             self.play(&[(25, scenarios::SHARE_BACKLOG), (26, scenarios::SHARE_GROUP)]).await?;
         }
         if self.plan.has_streams_group() {
