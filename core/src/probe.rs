@@ -581,6 +581,8 @@ mutants! {
     RemoteGapNotCrossed = "remote-gap-not-crossed",
     /// After a crash, recovery skips batches whose time index entries were lost, so it misses a segment's largest timestamp.
     TornTimeIndexTrusted = "torn-time-index-trusted",
+    /// A replica ignores dynamic changes of its topic's config.
+    TopicConfigReadOnce = "topic-config-read-once",
 }
 
 #[cfg(feature = "sim")]

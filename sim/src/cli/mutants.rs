@@ -231,7 +231,7 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::FrameChargedAtOnce | M::ConnectionLeaks | M::WindowLeaks | M::IdleNeverClosed | M::TimerNotAdvanced => 1,
         M::DeletedFilesStayOpen | M::DescriptorsUnbounded | M::FetchWaitHalved | M::ProducerExpiryEarly => 1,
         M::ProducersCountedOnce | M::LimitsReadOnce | M::MarkersLimited | M::MarkersNeverEvicted => 1,
-        M::WritersEvicted | M::RejectedBatchOvertaken => 1,
+        M::WritersEvicted | M::RejectedBatchOvertaken | M::TopicConfigReadOnce => 1,
         M::LocalDiskTimesOut | M::AckBeforeReadable | M::LogNotAwaited | M::MaxTimestampDeleted => 1,
         M::ThrottledFetchHasRecords | M::ReconnectEndsThrottle => 1,
         M::UnreachableLeaderStays => 4,

@@ -343,6 +343,7 @@ impl ReplicaManager {
 
     fn apply_config(&mut self, cx: &mut Context, image: &Image, resource: &Resource) {
         match resource.kind {
+            ResourceKind::Topic if mutant!(TopicConfigReadOnce) => {}
             ResourceKind::Topic => image.topic(&resource.name).into_iter().for_each(|topic| self.configure_topic(cx, image, topic)),
             ResourceKind::Broker => {
                 // Other dynamic broker configs are read when they are used.
