@@ -11,6 +11,7 @@ import argparse
 import contextlib
 import http.client
 import json
+import os
 import re
 import shutil
 import statistics
@@ -46,6 +47,17 @@ MANIFEST_HEADER, MANIFEST_ENTRY = struct.Struct(">4sQQiiqqQI"), struct.Struct(">
 def cpu_seconds(process: subprocess.Popen[bytes]) -> float:
     # Linux's clock id for a process's CPU time.
     return time.clock_gettime((~process.pid << 3) | 2)
+
+
+@contextlib.contextmanager
+def on_cores(cores: Sequence[int]) -> Iterator[None]:
+    """The threads and processes that start meanwhile stay on these cores."""
+    before = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, cores)
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, before)
 
 
 def peak_mib(cluster: TieredCluster) -> float:
@@ -84,8 +96,8 @@ def show(name: str, unit: str, baseline: tuple[str, list[float]], measured: tupl
 
 
 class Benchmarks:
-    def __init__(self, args: argparse.Namespace, folder: Path, store: Seaweed) -> None:
-        self.args, self.folder, self.store = args, folder, store
+    def __init__(self, args: argparse.Namespace, folder: Path, store: Seaweed, other_cores: Sequence[int]) -> None:
+        self.args, self.folder, self.store, self.other_cores = args, folder, store, other_cores
         self.megabytes: int = args.mb
         self.rounds = range(args.rounds)
 
@@ -146,7 +158,11 @@ class Benchmarks:
             speeds[name].append(speed)
             store_cpu[name].append((cpu_seconds(self.store.process) - cpu_before) / self.megabytes * 1000)
 
-        with delaying(port, self.store.port, DELAY_SECONDS), self.cluster("read", store_port=port) as cluster:
+        with (
+            delaying(port, self.store.port, DELAY_SECONDS),
+            on_cores(self.other_cores),
+            self.cluster("read", store_port=port) as cluster,
+        ):
             for topic, config in (("local", {}), ("backlog", REMOTE_ONLY)):
                 cluster.create(topic, [[1]], config)
                 produce(cluster, topic, self.megabytes)
@@ -240,11 +256,16 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
     parser.add_argument("--downloads", type=int, default=16, help="parallel downloads (default: %(default)s)")
     parser.add_argument("--segments", type=int, default=1_000_000, help="the length of the manifest (default: %(default)s)")
+    parser.add_argument("--split-cores", action="store_true", help="with --part read: the store and its readers get half of the cores each")
     args = parser.parse_args()
-    with harness.workspace() as folder, Seaweed(folder, args.port) as store:
+    cores = sorted(os.sched_getaffinity(0))
+    if args.split_cores and (args.part != ["read"] or len(cores) < 2):
+        parser.error("--split-cores needs two cores, and `--part read` alone")
+    store_cores, other_cores = (cores[: len(cores) // 2], cores[len(cores) // 2 :]) if args.split_cores else (cores, cores)
+    with harness.workspace() as folder, on_cores(store_cores), Seaweed(folder, args.port) as store:
         store.warm_up()
         for part in args.part or parts:
-            parts[part](Benchmarks(args, folder, store))
+            parts[part](Benchmarks(args, folder, store, other_cores))
 
 
 if __name__ == "__main__":

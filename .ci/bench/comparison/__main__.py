@@ -4,8 +4,9 @@
           Java clients as well as with librdkafka. Each round also measures the disk without a broker.
   curve   End-to-end latency at rising rates, on one node with 1,000 partitions.
   mixed   The latency of a tailing consumer during a cold read and compaction (one node), and a replica rebuild (three nodes).
-  upkeep  The CPU time of compacting 12 million keys, and the bytes that klamm reads after a crash, on one node.
-  scale   Creation, idle cost, failover and restart with many topics, on three nodes of klamm alone.
+  upkeep  The CPU time of compacting 12 million keys, the bytes that klamm reads after a crash, and the system calls per
+          record, on one node. Counting those needs perf and root.
+  scale   Creation, first writes, idle cost, failover and restart with many topics, on three nodes of klamm alone.
 
 The peers of one cluster size start once and are warmed up, Kafka for about a minute. Only one is under load at a time. Latency counts
 from a record's intended send time. A case that loses or fails a record is reported as a failure, and the exit code is then 1.

@@ -10,6 +10,7 @@ INT16, INT32 = struct.Struct(">h"), struct.Struct(">i")
 
 
 class Partition(NamedTuple):
+    topic: str
     leader: int
     isr: tuple[int, ...]
 
@@ -21,8 +22,10 @@ class Reader:
     def skip(self, count: int) -> None:
         self.position += count
 
-    def skip_string(self) -> None:
-        self.position += 2 + max(0, INT16.unpack_from(self.data, self.position)[0])
+    def string(self) -> str:
+        start = self.position + 2
+        self.position = start + max(0, INT16.unpack_from(self.data, self.position)[0])
+        return self.data[start : self.position].decode()
 
     def int32(self) -> int:
         value: int = INT32.unpack_from(self.data, self.position)[0]
@@ -37,18 +40,18 @@ def all_partitions(cluster: Cluster, node: int) -> list[Partition]:
     reader.skip(4)  # CorrelationId
     for _ in range(reader.int32()):
         reader.skip(4)  # NodeId
-        reader.skip_string()  # Host
+        reader.string()  # Host
         reader.skip(4)  # Port
-        reader.skip_string()  # Rack
+        reader.string()  # Rack
     reader.skip(4)  # ControllerId
     partitions = []
     for _ in range(reader.int32()):
         reader.skip(2)  # ErrorCode
-        reader.skip_string()  # Name
+        topic = reader.string()
         reader.skip(1)  # IsInternal
         for _ in range(reader.int32()):
             reader.skip(6)  # ErrorCode, PartitionIndex
             leader = reader.int32()
             reader.skip(4 * reader.int32())  # ReplicaNodes
-            partitions.append(Partition(leader, tuple(reader.int32() for _ in range(reader.int32()))))
+            partitions.append(Partition(topic, leader, tuple(reader.int32() for _ in range(reader.int32()))))
     return partitions

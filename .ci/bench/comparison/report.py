@@ -21,6 +21,7 @@ LABELS = {
     "client_cpu_s_per_million": "client CPU, s per million records",
     "peak_rss_mib": "peak RSS of all nodes, MiB",
     "switches_per_record": "brokers' context switches per record",
+    "system_calls_per_record": "brokers' system calls per record",
     "steal_percent": "steal time, % of the machine",
     "seconds": "duration, s",
     "cpu_seconds": "broker CPU, s",
@@ -157,7 +158,7 @@ def print_report(folder: Path) -> None:
     draw(curve, folder / PLOT)
     comparison("Mixed load: a tailing consumer", mixed, ("p50_ms", "p99_ms", "seconds", "steal_percent"))
     slowdown_table(mixed)
-    comparison("Upkeep", cases_of(rows, "upkeep"), ("cpu_seconds", "peak_rss_mib", "read_mib", "seconds"))
+    comparison("Upkeep", cases_of(rows, "upkeep"), ("cpu_seconds", "peak_rss_mib", "read_mib", "seconds", "system_calls_per_record"))
     comparison("Many topics", scale, ("seconds", "core_percent", "rss_mib"))
     thread_table(load | scale)
     failures = [

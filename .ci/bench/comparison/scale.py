@@ -1,12 +1,14 @@
-"""The `scale` part: creation, idle cost, failover and restart of many single-partition topics on three klamm nodes."""
+"""The `scale` part: creation, first writes, idle cost, failover and restart of many single-partition topics on three klamm nodes."""
 
 import contextlib
 import os
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from harness import TRANSIENT, CheckError, require, retry
+import records
+from harness import TRANSIENT, CheckError, accepted, require, retry
 
 from . import metadata, usage
 from .metadata import Partition
@@ -16,6 +18,7 @@ from .results import Figures, Results, progress
 NODES = 3
 # Well within the limits on one request, of klamm (docs/LIMITS.md) and of Kafka.
 TOPICS_PER_REQUEST = 2000
+WRITTEN_TOPICS = 1000
 CREATE_LIMIT_SECONDS, FAILOVER_LIMIT_SECONDS, RESTART_LIMIT_SECONDS = 180, 60, 120
 # Each poll makes a broker list all topics, so frequent polls would slow down what they measure.
 POLL_SECONDS = 0.2
@@ -73,6 +76,23 @@ def wait_for_logs(peer: Peer, topics: int, start: float) -> Figures:
     return {"seconds": time.monotonic() - start}
 
 
+def write_each(peer: Peer, topics: int) -> Figures:
+    """Sends each leader one request with a record for each of its partitions among the first `topics`."""
+    partitions = sorted(metadata.all_partitions(peer, 1))[:topics]
+    data = [{"index": 0, "records": records.batch([b"x" * 100])}]
+
+    def write(node: int) -> None:
+        led = [{"name": each.topic, "partitionData": data} for each in partitions if each.leader == node]
+        for topic in peer.ask(node, "Produce", 9, acks=-1, timeoutMs=30_000, topicData=led)["responses"]:
+            accepted(topic["partitionResponses"][0])
+
+    peer.settle()
+    start = time.monotonic()
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(write, {each.leader for each in partitions}))
+    return {"seconds": time.monotonic() - start}
+
+
 def idle(peer: Peer, settle_seconds: float, seconds: float) -> Figures:
     """The figures of the most expensive node, and those of each node."""
     peer.settle()
@@ -119,6 +139,9 @@ def run(results: Results, peer: Peer, topics: int, keep_seconds: float, kill_con
     if not record("created, with leaders", partial(create, peer, topics)):
         return
     record("created, with all log directories", partial(wait_for_logs, peer, topics, start))
+    # The first write of a leader epoch also saves the leader epoch checkpoint.
+    for which in ("first", "second"):
+        record(f"{which} write to {min(topics, WRITTEN_TOPICS):,} of them", partial(write_each, peer, WRITTEN_TOPICS))
     record("idle", partial(idle, peer, *((1, 1) if quick else (10, 10))))
     if keep_seconds:
         progress(f"idle for {keep_seconds:g} s; pids: {' '.join(map(str, peer.pids()))}")

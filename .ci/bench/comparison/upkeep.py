@@ -1,7 +1,8 @@
-"""The `upkeep` part, on one node: the CPU time of compacting many keys, and the bytes that klamm reads after a crash."""
+"""The `upkeep` part, on one node: the CPU time of compacting many keys, the bytes that klamm reads after a crash, and system calls."""
 
 import contextlib
 import re
+import subprocess
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -9,7 +10,8 @@ from functools import partial
 from harness import TOPIC_RESOURCE, require, retry
 
 from . import client, disk, usage
-from .client import KIB
+from .client import KIB, LINGER_0
+from .load import RATE
 from .peers import FSYNC, KAFKA, Peer
 from .results import Figures, Results
 
@@ -53,9 +55,24 @@ def crash(peer: Peer, size: int) -> Figures:
         return {"seconds": time.monotonic() - start, "read_mib": usage.bytes_read_from_disk(peer.pids()[0]) / disk.MIB}
 
 
+def system_calls(peer: Peer, seconds: float) -> Figures:
+    """Counting slows each call down, so this is apart from the cases that measure latency."""
+    (pid,) = peer.pids()
+    command = ["perf", "stat", "-x,", "-e", "raw_syscalls:sys_enter", "-p", str(pid), "--", "sleep", str(seconds)]
+    with peer.topic("calls") as topic, client.tailing(peer, topic, RATE, seconds + 2, LINGER_0) as tail:
+        tail.start()
+        time.sleep(1)
+        counted = subprocess.run(command, capture_output=True, text=True, timeout=60)
+        tail.finish()
+    count = counted.stderr.partition(",")[0]
+    require(count.isdigit(), f"perf cannot count system calls: {counted.stderr.strip()}")
+    return {"system_calls_per_record": int(count) / (RATE * seconds)}
+
+
 def run(results: Results, peers: Sequence[Peer], quick: bool) -> None:
     keys, sizes = (300_000, (1e8,)) if quick else (12_000_000, (1e9, 4e9))
     for peer in peers:
+        results.record("upkeep", "end to end", peer.name, peer.count, partial(system_calls, peer, 1 if quick else 5))
         if peer.name in (FSYNC, KAFKA):
             results.record("upkeep", f"compaction of {keys:,} keys", peer.name, peer.count, partial(compaction, peer, keys))
         for size in sizes if peer.name == FSYNC else ():
