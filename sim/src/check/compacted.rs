@@ -240,7 +240,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// The committed records of a topic's partition 0 that some replica's cleaner has passed, and was allowed to remove.
+    /// The records of a topic's partition 0 that are obsolete now, and that some replica's cleaner has passed.
     pub(crate) fn removable(&self, topic: &str) -> Vec<Offset> {
         let truth = self.image().topic(topic).and_then(|topic| self.truths.get(&PartitionId { topic: topic.id, index: PartitionIndex(0) }));
         let Some(Truth { content, keys: Some(keys), .. }) = truth else { return Vec::new() };
