@@ -583,6 +583,8 @@ mutants! {
     TornTimeIndexTrusted = "torn-time-index-trusted",
     /// A replica ignores dynamic changes of its topic's config.
     TopicConfigReadOnce = "topic-config-read-once",
+    /// A producer snapshot is saved while the log's leader epoch checkpoint still waits for its turn.
+    SnapshotOvertakesEpochs = "snapshot-overtakes-epochs",
 }
 
 #[cfg(feature = "sim")]

@@ -129,6 +129,8 @@ pub struct Log {
     snapshot_bytes: u64,
     /// The file of the epochs could not be saved, and lacks some.
     epochs_unsaved: bool,
+    /// That file lacks the latest epochs, and has not been given to the store yet.
+    epochs_deferred: bool,
     /// The markers that may be above the high watermark, each with the first offset of the oldest transaction that was open before it.
     unreplicated: VecDeque<(Offset, Offset)>,
     /// `unreplicated` lacks the markers below this offset, because recovery has replayed them.
@@ -163,6 +165,7 @@ impl Log {
             cleaned: found.cleaned,
             snapshots: found.snapshot.map(|at| (at, true)).into_iter().collect(),
             epochs_unsaved: !found.epochs_saved && !mutant!(EpochsTakenForSaved),
+            epochs_deferred: false,
             unreplicated: VecDeque::new(),
             recovered_end: found.end,
             sealed_indexes: Vec::new(),
@@ -307,7 +310,7 @@ impl Log {
 
     /// What a clean shutdown saves, in this order. The store refuses the snapshot if it could not save the epochs.
     pub(crate) fn shutdown_files(&self) -> impl Iterator<Item = (String, Bytes)> {
-        let epochs = self.epochs_unsaved.then(|| self.epoch_checkpoint()).map(|file| (file.name, file.bytes));
+        let epochs = (self.epochs_unsaved || self.epochs_deferred).then(|| self.epoch_checkpoint()).map(|file| (file.name, file.bytes));
         epochs.into_iter().chain(self.active_index()).chain([self.snapshot()])
     }
 
@@ -393,6 +396,9 @@ impl Log {
         if mutant!(DiscardUnremembered) || self.epochs_unsaved {
             return;
         }
+        if !mutant!(SnapshotOvertakesEpochs) {
+            self.save_deferred_epochs(ops);
+        }
         self.snapshots.insert(self.end, false);
         let (name, bytes) = self.snapshot();
         (self.bytes_since_snapshot, self.snapshot_bytes) = (0, bytes.len() as u64);
@@ -435,6 +441,17 @@ impl Log {
     /// Saves the epochs, if they could not be saved before.
     pub(crate) fn retry_saving_epochs(&mut self, ops: &mut store_op::Ops) {
         if self.epochs_unsaved {
+            ops.saves.push(self.epoch_checkpoint());
+        }
+    }
+
+    /// The caller has dropped a save of the epochs, and will call `save_deferred_epochs`.
+    pub(crate) fn defer_epochs(&mut self) {
+        self.epochs_deferred = true;
+    }
+
+    pub(crate) fn save_deferred_epochs(&mut self, ops: &mut store_op::Ops) {
+        if std::mem::take(&mut self.epochs_deferred) {
             ops.saves.push(self.epoch_checkpoint());
         }
     }

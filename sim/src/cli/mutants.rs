@@ -169,7 +169,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::TornTailKept | M::FsyncErrorIgnored | M::RenameNoDirsync | M::RenameNoSync | M::DiscardUnremembered => Profile::Disks,
         M::JournalNotSynced | M::JournalNotReplayed | M::JournalCheckpointEarly | M::TornTakenForCorruption => Profile::Disks,
         M::PageCacheTrusted | M::TornTimeIndexTrusted => Profile::Disks,
-        M::JournalOutlivesTruncation | M::TimeIndexStale | M::OldVoterRefuses => Profile::Elections,
+        M::JournalOutlivesTruncation | M::TimeIndexStale | M::OldVoterRefuses | M::SnapshotOvertakesEpochs => Profile::Elections,
         M::EpochsTakenForSaved => Profile::FullDisks,
         M::OfflineLogCounts => Profile::Returns,
         M::GivenUpInNeed | M::GivenUpFollows => Profile::Rot,

@@ -132,9 +132,12 @@ impl ReplicaManager {
             let name = index_path(&partition.folder(), base);
             self.operations.submit(cx, StoreOp::Save { dir, name, bytes }, Operation::SaveIndex { id, life, base });
         }
+        if let Some(log) = partition.open_log_mut() {
+            self.epoch_saves.admit(cx, (id, dir), log, &mut ops.saves);
+        }
         for SmallFile { name, bytes, holds } in ops.saves {
             let operation = match holds {
-                Holds::Epochs => Operation::SaveEpochs { id, life },
+                Holds::Epochs => Operation::SaveEpochs { id, dir, life },
                 Holds::Producers(at) => Operation::SaveProducers { id, life, at },
             };
             self.operations.submit(cx, StoreOp::Save { dir, name, bytes }, operation);

@@ -64,7 +64,7 @@ impl ReplicaManager {
 
     /// Writes the producer snapshot of each wanted log, and the transaction index of its active segment.
     pub(crate) fn save_logs(&self, cx: &mut Context, is_wanted: impl Fn(&Log) -> bool) {
-        for (dir, log) in self.table.values().filter_map(|p| Some((p.dir, p.open_log().filter(|log| is_wanted(log))?))) {
+        for (dir, log) in self.table.values().filter_map(|p| Some((p.dir, self.current_log(p).filter(|log| is_wanted(log))?))) {
             for (name, bytes) in log.shutdown_files() {
                 cx.store(StoreOp::Save { dir, name, bytes });
             }

@@ -13,6 +13,7 @@ mod catch_up;
 mod checkpoints;
 mod compaction;
 mod corruption;
+mod epoch_saves;
 mod events;
 mod isr;
 mod log_state;
@@ -49,7 +50,7 @@ use super::storage::{LogManager, StorageEvent};
 use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::error::ErrorCode;
-use crate::id::{CallId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
+use crate::id::{CallId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
 use crate::log::Log;
 use crate::log::tail::Tails;
 use crate::mutant;
@@ -94,6 +95,7 @@ enum Operation {
     },
     SaveEpochs {
         id: PartitionId,
+        dir: DirId,
         life: u32,
     },
     SaveIndex {
@@ -151,6 +153,7 @@ pub(crate) struct ReplicaManager {
     table: ReplicaTable,
     states: log_state::LogStates,
     restarts: restart::Restarts,
+    epoch_saves: epoch_saves::EpochSaves,
     provisioning: provision::Provisioning,
     not_found: lost_logs::NotFound,
     assignments: assignments::Assignments,
@@ -182,6 +185,7 @@ impl ReplicaManager {
             table: ReplicaTable::default(),
             states: log_state::LogStates::default(),
             restarts: restart::Restarts::default(),
+            epoch_saves: epoch_saves::EpochSaves::default(),
             provisioning: provision::Provisioning::default(),
             not_found: lost_logs::NotFound::default(),
             assignments: assignments::Assignments::default(),
@@ -347,7 +351,6 @@ impl ReplicaManager {
             | Operation::SaveProducers { id, life, .. }
             | Operation::SaveRestartProducers { id, life, .. }
             | Operation::SaveIndex { id, life, .. }
-            | Operation::SaveEpochs { id, life }
                 if !self.is_current(id, life) => {}
             Operation::Write { id, .. } | Operation::Sync { id, .. } => match outcome {
                 Ok(Stored::Appended { end }) => self.on_written(cx, image, id, end),
@@ -359,7 +362,12 @@ impl ReplicaManager {
             Operation::SaveRestartProducers { id, log, at, .. } => self.on_restart_producers_saved(cx, image, (id, log), at, &outcome),
             Operation::SaveIndex { .. } if outcome.is_ok() => {}
             Operation::SaveIndex { id, base, .. } => self.table.log_mut(id).into_iter().for_each(|log| log.index_refused(base)),
-            Operation::SaveEpochs { id, .. } => self.table.log_mut(id).into_iter().for_each(|log| log.epochs_saved(outcome.is_ok())),
+            Operation::SaveEpochs { id, dir, life } => {
+                if self.is_current(id, life) {
+                    self.table.log_mut(id).into_iter().for_each(|log| log.epochs_saved(outcome.is_ok()));
+                }
+                self.on_epoch_save_ended(cx, dir);
+            }
         }
     }
 

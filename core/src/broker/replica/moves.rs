@@ -510,8 +510,9 @@ impl ReplicaManager {
         let replaced = self.moves.active.get_mut(&id).and_then(|m| m.replaced.take()).filter(|_| self.states.get(id) == LogState::Moving);
         let Some(mut log) = replaced else { return false };
         probe!("a move fails after its future log has caught up");
-        // The completions of its producer snapshots were ignored meanwhile.
+        // The outcomes of its saves were ignored meanwhile, and a deferred one may have missed its turn.
         log.forget_snapshots();
+        log.epochs_saved(false);
         self.go_online(id, log);
         true
     }

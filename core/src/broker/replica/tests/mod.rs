@@ -1,4 +1,5 @@
 mod copies;
+mod epoch_saves;
 mod invariants;
 mod leader;
 mod log_state;

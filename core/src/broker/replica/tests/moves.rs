@@ -41,6 +41,14 @@ fn a_move_copies_the_log_switches_to_it_and_reports_the_new_directory() {
 }
 
 #[test]
+fn a_shutdown_during_the_switch_saves_the_files_of_the_current_log() {
+    let mut f = moving();
+    run_until_switching(&mut f);
+    f.replicas.save_for_shutdown(&mut f.cx);
+    assert!(f.op(|op| matches!(op, StoreOp::Save { dir: DirId(0), name, .. } if name.ends_with("1.snapshot"))).is_some());
+}
+
+#[test]
 fn a_failed_move_leaves_the_replica_in_place() {
     let mut f = moving();
     f.flush_one();
