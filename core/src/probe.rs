@@ -585,6 +585,8 @@ mutants! {
     TopicConfigReadOnce = "topic-config-read-once",
     /// A producer snapshot is saved while the log's leader epoch checkpoint still waits for its turn.
     SnapshotOvertakesEpochs = "snapshot-overtakes-epochs",
+    /// Cold reads and compaction that yield to commits never get their turn again.
+    BulkWorkStarves = "bulk-work-starves",
 }
 
 #[cfg(feature = "sim")]

@@ -177,6 +177,13 @@ impl<'a> View<'a> {
         self.broker.cx.disks().stalled_appends()
     }
 
+    /// Whether a successful outcome of this append need not wake the driver, because only the sync after it is awaited.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_only_sync(&self, append: Ticket) -> bool {
+        self.broker.replicas.awaits_only_sync(append)
+    }
+
     /// Whether the directory of the metadata log is stalled.
     #[doc(hidden)]
     #[must_use]

@@ -459,7 +459,7 @@ impl Log {
     /// The producer snapshot, or the leader epochs if those are not saved yet.
     #[must_use]
     pub fn last_words(&self) -> (String, Bytes) {
-        if self.epochs_unsaved {
+        if self.epochs_unsaved || self.epochs_deferred {
             let SmallFile { name, bytes, .. } = self.epoch_checkpoint();
             return (name, bytes);
         }
@@ -499,9 +499,13 @@ impl Log {
         (snapshot_path(&self.name, self.end), self.producers.encode())
     }
 
+    pub(crate) fn syncs_appends(&self) -> bool {
+        self.durability == Durability::Fsync
+    }
+
     /// Whether a sync is due; the caller must then issue it. At most one is under way: the next covers all that came meanwhile.
     pub fn wants_sync(&mut self) -> bool {
-        let due = self.durability == Durability::Fsync && !self.syncing && self.synced < self.end;
+        let due = self.syncs_appends() && !self.syncing && self.synced < self.end;
         self.syncing |= due;
         due
     }

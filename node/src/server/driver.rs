@@ -8,8 +8,9 @@ use crate::security::audit;
 use crate::security::{DynamicSecurity, Security};
 use crate::server::connection_limits::DynamicLimits;
 use crate::server::observer::{self, Activity};
+use crate::server::outcomes::OutcomeReceiver;
 use crate::server::slow_lane::Admission;
-use crate::server::storage::{StoreDone, StoreQueues};
+use crate::server::storage::StoreQueues;
 use crate::sys::clock::Clock;
 use crate::sys::limiter::{Charge, Limiter};
 use crate::telemetry::logging;
@@ -99,7 +100,7 @@ pub(crate) enum Out {
 /// The queues of a driver.
 pub(crate) struct Inbox {
     pub(crate) events: mpsc::Receiver<Event>,
-    pub(crate) stored: mpsc::UnboundedReceiver<StoreDone>,
+    pub(crate) stored: OutcomeReceiver,
     pub(crate) news: mpsc::UnboundedReceiver<News>,
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) limits: DynamicLimits,
@@ -174,7 +175,6 @@ impl Driver {
 
     async fn take_inputs(&mut self, mut inbox: Inbox) -> Halt {
         let mut alarm = Alarm::default();
-        let mut stored = Vec::with_capacity(AT_ONCE);
         let mut news = Vec::with_capacity(AT_ONCE);
         let mut events = Vec::with_capacity(AT_ONCE);
         if let Some(halt) = self.settle() {
@@ -188,13 +188,16 @@ impl Driver {
                 self.appending.remove(&ticket);
             }
             alarm.set(&self.clock, self.broker.deadline().map(|(at, _)| at));
-            let turn = wait(&mut inbox, &mut alarm, &mut stored, &mut news, &mut events).await;
+            let turn = wait(&mut inbox, &mut alarm, &mut news, &mut events).await;
             self.broker.fetch_from_files(self.unsent_records.is_exceeded());
+            for (ticket, outcome) in inbox.stored.take() {
+                self.appending.remove(&ticket);
+                if let Some(halt) = self.input(Input::Stored { ticket, outcome }) {
+                    return halt;
+                }
+            }
             let halt = match turn {
-                Turn::Stored => stored.drain(..).flatten().find_map(|(ticket, outcome)| {
-                    self.appending.remove(&ticket);
-                    self.input(Input::Stored { ticket, outcome })
-                }),
+                Turn::Stored => None,
                 Turn::News => news.drain(..).find_map(|news| self.news(news)),
                 Turn::Events => self.events(&mut events).await,
                 Turn::Deadline => self.input(Input::Tick),
@@ -362,10 +365,13 @@ impl Driver {
                 Effect::Unmute { conn } => self.tell(conn, Out::Mute { muted: false }),
                 Effect::Close { conn, why } => self.tell(conn, Out::Close { why }),
                 Effect::Store { ticket, op } => {
-                    if let (Some(decided), StoreOp::Append { .. }) = (&decided, &op) {
+                    let is_append = matches!(op, StoreOp::Append { .. });
+                    // Under load, connections may wait for the memory that an append releases.
+                    let can_wait = is_append && self.appending.is_empty() && self.broker.view().awaits_only_sync(ticket);
+                    if let Some(decided) = decided.as_ref().filter(|_| is_append) {
                         self.appending.insert(ticket, Arc::clone(decided));
                     }
-                    self.store.submit(ticket, op);
+                    self.store.submit(ticket, op, !can_wait);
                 }
                 Effect::Remote { ticket, op } => {
                     let (events, outcome) = (self.events.clone(), self.bucket.as_ref().expect("the core has a bucket").perform(op));
@@ -393,13 +399,10 @@ impl Driver {
     }
 }
 
-async fn wait(inbox: &mut Inbox, alarm: &mut Alarm, stored: &mut Vec<StoreDone>, news: &mut Vec<News>, events: &mut Vec<Event>) -> Turn {
+async fn wait(inbox: &mut Inbox, alarm: &mut Alarm, news: &mut Vec<News>, events: &mut Vec<Event>) -> Turn {
     tokio::select! {
         biased;
-        n = inbox.stored.recv_many(stored, AT_ONCE) => {
-            assert!(n > 0, "the store outlives the driver");
-            Turn::Stored
-        }
+        () = inbox.stored.urgent() => Turn::Stored,
         // Before the clients, who may never pause: what other nodes answer is awaited by all of them.
         n = inbox.news.recv_many(news, AT_ONCE) => {
             assert!(n > 0, "the driver itself holds a sender");

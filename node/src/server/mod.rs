@@ -6,5 +6,6 @@ mod connection_limits;
 mod driver;
 pub(crate) mod node;
 pub mod observer;
+mod outcomes;
 mod slow_lane;
 mod storage;

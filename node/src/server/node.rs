@@ -203,7 +203,7 @@ impl Node {
         let dynamic = DynamicSecurity::start(config, &security);
 
         let (events, from_conns) = mpsc::channel(EVENTS_MAX);
-        let (done, stored) = mpsc::unbounded_channel();
+        let (done, stored) = super::outcomes::channel();
         let (stop, stopping) = watch::channel(false);
         let (files, offload) = (store.files(), Offload::new(None));
         let (to_store, store_shutdown) =

@@ -1,14 +1,15 @@
 //! Runs each log directory on threads of its own, and connects them to the driver.
 
+use super::outcomes::OutcomeSender;
 use crate::config::Durability;
 use crate::store::{Router, Store, Worker};
 use crate::sys::blocking;
 use crate::sys::fs::Fs;
 use bytes::Bytes;
-use klamm_core::collections::SortedMap;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{DirId, Ticket};
 use klamm_core::store::StoreFault;
-use klamm_core::store::op::{Outcome, StoreOp};
+use klamm_core::store::op::StoreOp;
 use std::future::poll_fn;
 use std::io;
 use std::path::PathBuf;
@@ -25,24 +26,28 @@ const BATCHES_AT_ONCE: usize = 16;
 /// The store's work, to be driven to its end by someone.
 pub type StoreTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The outcomes of one turn of a directory.
-pub(crate) type StoreDone = Vec<(Ticket, Outcome)>;
-type OpBatch = Vec<(Ticket, StoreOp)>;
+type OpBatch = Vec<Submitted>;
+
+struct Submitted {
+    ticket: Ticket,
+    op: StoreOp,
+    is_urgent: bool,
+}
 
 /// Submits operations. The directories stop when it is dropped.
 pub(crate) struct StoreQueues {
     router: Router,
     queues: SortedMap<DirId, mpsc::UnboundedSender<OpBatch>>,
     unsent: SortedMap<DirId, OpBatch>,
-    done: mpsc::UnboundedSender<StoreDone>,
+    done: OutcomeSender,
 }
 
 impl StoreQueues {
-    /// The operation begins after the next `flush`.
-    pub(crate) fn submit(&mut self, ticket: Ticket, op: StoreOp) {
+    /// The operation begins after the next `flush`. Unless it is urgent, its success does not wake the driver.
+    pub(crate) fn submit(&mut self, ticket: Ticket, op: StoreOp, is_urgent: bool) {
         match self.router.route(&op) {
-            Ok(dir) => self.unsent.entry(dir).or_default().push((ticket, op)),
-            Err(fault) => drop(self.done.send(vec![(ticket, Err(fault))])),
+            Ok(dir) => self.unsent.entry(dir).or_default().push(Submitted { ticket, op, is_urgent }),
+            Err(fault) => self.done.send(vec![(ticket, Err(fault))], true),
         }
     }
 
@@ -113,7 +118,7 @@ impl StoreShutdown {
 pub(super) fn start<F: Fs>(
     store: Store<F>,
     run_first: impl FnOnce(StoreTask) -> io::Result<()>,
-    done: mpsc::UnboundedSender<StoreDone>,
+    done: OutcomeSender,
 ) -> io::Result<(StoreQueues, StoreShutdown)> {
     let ((router, directories), mut run_first) = (store.into_parts(), Some(run_first));
     let (mut queues, mut shutdown) = (SortedMap::new(), StoreShutdown { mark: Arc::default(), dirs: Vec::new() });
@@ -134,11 +139,12 @@ pub(super) fn start<F: Fs>(
 async fn run(
     mut directory: Worker,
     mut batches: mpsc::UnboundedReceiver<OpBatch>,
-    done: mpsc::UnboundedSender<StoreDone>,
+    done: OutcomeSender,
     mark: Arc<OnceLock<Bytes>>,
     has_progressed: Arc<AtomicBool>,
     closed: oneshot::Sender<Result<(), StoreFault>>,
 ) {
+    let mut not_urgent = SortedSet::new();
     poll_fn(|cx| {
         directory.begin_turn();
         let mut received = Poll::Pending;
@@ -146,10 +152,16 @@ async fn run(
         for _ in 0..BATCHES_AT_ONCE {
             received = batches.poll_recv(cx);
             let Poll::Ready(Some(batch)) = &mut received else { break };
-            batch.drain(..).for_each(|(ticket, op)| directory.start(ticket, op));
+            for Submitted { ticket, op, is_urgent } in batch.drain(..) {
+                not_urgent.extend((!is_urgent).then_some(ticket));
+                directory.start(ticket, op);
+            }
         }
         directory.turn(cx);
-        directory.deliver(|outcomes| drop(done.send(outcomes)));
+        directory.deliver(|outcomes| {
+            let urgent = outcomes.iter().filter(|(ticket, outcome)| !not_urgent.remove(ticket) || outcome.is_err()).count();
+            done.send(outcomes, urgent > 0);
+        });
         match received {
             Poll::Ready(None) => return Poll::Ready(()),
             // It returns first, because a sync may begin only then.

@@ -4,7 +4,7 @@
 //! the window and a fast one widens it. Some step is always in flight, and the window never gets so small that bulk work falls behind the producers.
 
 use crate::sys::fs::{AnyFile, AnyFs};
-use klamm_core::probe;
+use klamm_core::{mutant, probe};
 use std::io;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -89,6 +89,7 @@ impl Pacer {
                 Err(_) => self.in_flight.acquire_many(share).await.ok(),
             };
         }
+        permit.take_if(|_| mutant!(BulkWorkStarves)).into_iter().for_each(SemaphorePermit::forget);
         let (began, mut window) = (self.now(), self.window());
         window.last_bulk = Some(began);
         Step { pacer: self, began, appended_before: window.appended, _permit: permit }

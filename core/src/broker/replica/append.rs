@@ -7,7 +7,7 @@ use crate::broker::storage::CheckpointFile;
 use crate::config::topic::TimestampType;
 use crate::controller::Image;
 use crate::error::ErrorCode;
-use crate::id::Offset;
+use crate::id::{Offset, Ticket};
 use crate::log::aborted::index_path;
 use crate::log::producers::Verdict;
 use crate::log::store_op::Ops;
@@ -144,6 +144,20 @@ impl ReplicaManager {
         }
         if partition.open_log_mut().is_some_and(Log::wants_sync) {
             self.operations.submit_write(cx, dir, StoreOp::Sync { log }, Operation::Sync { id, life });
+        }
+    }
+
+    /// Whether nothing waits for this append to be written: no fetch, no producer and no coordinator.
+    pub(crate) fn awaits_only_sync(&self, append: Ticket) -> bool {
+        let Some(&Operation::Write { id, .. }) = self.operations.get(append) else { return false };
+        let Some(partition) = self.get(id).filter(|_| id != METADATA) else { return false };
+        match &partition.role {
+            Role::Leader(leader) => {
+                let is_only_replica = leader.isr().is_some_and(|isr| isr.is_whole() && isr.confirmed().len() == 1);
+                leader.log.syncs_appends() && is_only_replica && leader.until_written.is_empty() && partition.owner != Owner::Groups
+            }
+            Role::Follower(follower) => follower.log.syncs_appends() && follower.fetches.is_empty(),
+            Role::Opening | Role::Offline { .. } => false,
         }
     }
 

@@ -124,3 +124,18 @@ fn a_leader_that_learns_of_its_successor_does_not_lead_again_on_older_metadata()
     f.apply([partition(T0, &[ME, PEER], &[PEER], 2)]);
     assert_eq!(f.replicas.follower(T0).map(|it| (it.epoch, it.leader)), Some((LeaderEpoch(2), Some(PEER))));
 }
+
+#[test]
+fn the_write_of_an_append_is_awaited_only_by_a_leader_with_followers() {
+    let awaits_only_sync = |replicas: &[_], isr: &[_]| {
+        let mut f = Fixture::hosting(replicas, isr);
+        assert!(
+            f.replicas.append_unchecked(&mut f.cx, T0, &batch(0, 0)).is_ok()
+                || f.replicas.append_as_follower(&mut f.cx, T0, &batch(0, 0), false)
+        );
+        let (ticket, _) = f.op(|op| matches!(op, StoreOp::Append { .. })).unwrap();
+        f.replicas.awaits_only_sync(ticket)
+    };
+    assert!(awaits_only_sync(&[ME], &[ME]) && awaits_only_sync(&[ME, PEER], &[PEER, ME]));
+    assert!(!awaits_only_sync(&[ME, PEER], &[ME, PEER]) && !awaits_only_sync(&[ME, PEER], &[ME]));
+}
