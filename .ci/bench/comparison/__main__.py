@@ -8,6 +8,8 @@
           record, on one node. Counting those needs perf and root.
   scale   Creation, first writes, idle cost, failover and restart with many topics, on three nodes of klamm alone.
 
+On one node there is a fourth peer, minimal.c: the least that a broker must do to sync each record before it acknowledges it.
+
 The peers of one cluster size start once and are warmed up, Kafka for about a minute. Only one is under load at a time. Latency counts
 from a record's intended send time. A case that loses or fails a record is reported as a failure, and the exit code is then 1.
 
@@ -28,11 +30,11 @@ from pathlib import Path
 import harness
 
 from . import curve, load, mixed, peers, report, scale, tools, upkeep
-from .peers import FSYNC, KAFKA, OLD, PAGE_CACHE, Peer
+from .peers import FSYNC, KAFKA, MINIMAL, OLD, PAGE_CACHE, Peer
 from .results import FILE, Results, progress
 
 PARTS = ("load", "curve", "mixed", "upkeep", "scale")
-DEFAULT_PEERS = (FSYNC, PAGE_CACHE, KAFKA)
+DEFAULT_PEERS = (FSYNC, PAGE_CACHE, KAFKA, MINIMAL)
 PORTS_PER_PEER = 10
 
 
@@ -81,6 +83,7 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
     has_wide_cases = "load" in options.part or ("curve" in options.part and nodes == 1)
     has_upkeep = "upkeep" in options.part and nodes == 1
     names = [name for name in options.peers if has_wide_cases or (("mixed" in options.part or has_upkeep) and name in mixed.PEERS)]
+    names = [name for name in names if name != MINIMAL or nodes == 1]
     if not names:
         return
     tools.load_generator()

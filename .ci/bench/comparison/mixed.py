@@ -11,10 +11,10 @@ from harness import TOPIC_RESOURCE, CheckError, accepted, require, retry
 from . import client, disk, usage
 from .client import KIB, LARGE_QUEUE, LINGER_0
 from .load import RATE
-from .peers import FSYNC, KAFKA, Peer
+from .peers import FSYNC, KAFKA, MINIMAL, Peer
 from .results import Figures, Results
 
-PEERS = (FSYNC, KAFKA)
+PEERS = (FSYNC, KAFKA, MINIMAL)
 QUIET = "quiet"
 WARMUP_SECONDS, LIMIT_SECONDS = 2, 300
 MIN_SAMPLES = 100
@@ -142,6 +142,6 @@ def run(results: Results, peers: Sequence[Peer], backlog_gb: float, quick: bool)
         cases[f"replica rebuild of {size / 1e9:g} GB"] = partial(replica_rebuild, size=size)
     for case, measure in cases.items():
         for peer in peers:
-            if peer.name in PEERS:
+            if peer.name in PEERS and not (peer.name == MINIMAL and case.startswith("compaction")):
                 results.record("mixed", case, peer.name, peer.count, partial(measure, peer))
                 peer.settle()

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import shutil
+import subprocess
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -11,11 +12,17 @@ import harness
 from harness import CheckError, Settings, accepted, require, retry
 
 from . import usage
-from .tools import HERE
+from .tools import HERE, compiled
 
-FSYNC, PAGE_CACHE, OLD, KAFKA = "fsync", "page-cache", "old", "kafka"
+FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL = "fsync", "page-cache", "old", "kafka", "minimal"
 # In the order of the report.
-TITLES = {FSYNC: "klamm (default, fsync)", PAGE_CACHE: "klamm (page-cache)", OLD: "old klamm (page-cache)", KAFKA: "Kafka"}
+TITLES = {
+    FSYNC: "klamm (default, fsync)",
+    PAGE_CACHE: "klamm (page-cache)",
+    OLD: "old klamm (page-cache)",
+    KAFKA: "Kafka",
+    MINIMAL: "minimal.c",
+}
 PARTITIONS, WIDE_PARTITIONS = 6, 1000
 # The server.properties of Kafka's distribution, where it differs from the defaults. The last key lets topic deletion work from the start.
 KAFKA_SETTINGS = {"num.recovery.threads.per.data.dir": 2, "log.initial.task.delay.ms": 1000}
@@ -76,10 +83,36 @@ class Peer(harness.Cluster):
                 return
 
 
+class MinimalPeer(Peer):
+    """One process of minimal.c. Its topics are files, and it serves only librdkafka."""
+
+    def format(self, n: int, *_: str) -> None:
+        self.data(n).mkdir()
+
+    def start_brokers(self, *_: int) -> None:
+        command = [str(compiled("minimal")), str(self.port + 1), str(self.data(1))]
+        path = Path(self.path(1)) / "node.log"
+        with path.open("wb") as log:
+            self.processes[1] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+        retry("starting minimal.c", lambda: require(self.pids() and path.read_text() == "ready\n", "it does not listen"))
+
+    def create(self, topic: str, replicas: Sequence[Sequence[int]], settings: Settings | None = None) -> None:
+        if settings:
+            raise CheckError("minimal.c has no topic configs")
+        (folder := self.data(1) / f"{topic}-{len(replicas)}").mkdir()
+        (folder / "0.log").touch()
+
+    def delete(self, topic: str) -> None:
+        for path in self.segments(topic, 1):
+            # The process keeps it open.
+            os.truncate(path, 0)
+            shutil.rmtree(path.parent)
+
+
 @contextlib.contextmanager
 def running(name: str, binary: Path, folder: Path, port: int, count: int, logs: Path) -> Iterator[Peer]:
     """A started cluster in `folder`. The end of the block kills it, copies its nodes' logs to `logs` and deletes its data."""
-    peer = Peer(name, binary, folder, port, count)
+    peer = (MinimalPeer if name == MINIMAL else Peer)(name, binary, folder, port, count)
     try:
         with peer:
             peer.start_brokers()

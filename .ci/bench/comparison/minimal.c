@@ -1,0 +1,391 @@
+/* The least that a durable broker can do for loadgen.c. It shows which limits are those of the machine and the client. peers.py runs it.
+ *
+ *   minimal PORT FOLDER
+ *
+ * It acknowledges and serves a batch once that is synced. All partitions of a topic share one file, FOLDER/TOPIC-PARTITIONS/0.log, which the
+ * caller creates. It verifies no checksum or sequence, never recovers, and expects one producer and one consumer per topic at a time. */
+#define _GNU_SOURCE
+#include <arpa/inet.h>
+#include <fcntl.h>
+#include <glob.h>
+#include <netinet/tcp.h>
+#include <pthread.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+enum { PRODUCE = 0, FETCH = 1, LIST_OFFSETS = 2, METADATA = 3, API_VERSIONS = 18, INIT_PRODUCER_ID = 22 };
+enum { NAME_BYTES = 256, PAGE = 4096, REQUEST_BYTES_MAX = 4 << 20, READ_BYTES = 256 << 10 };
+enum { SMALL_COMMIT_BYTES = 64 << 10, PREWRITE_BYTES = 256 << 10 };
+enum { BATCH_HEADER_BYTES = 61, RECORD_COUNT_AT = 57, EARLIEST = -2 };
+
+struct buffer { unsigned char *bytes; long size, capacity; };
+struct input { unsigned char *at, *end; };
+struct connection { int socket; pthread_mutex_t sending; };
+struct batch { long end_offset, position, size; };
+struct partition { struct buffer batches; long end_offset; };
+/* Requests or responses that wait for a commit. */
+struct waiting { struct connection *connection; struct buffer content; };
+
+struct topic {
+    char name[NAME_BYTES];
+    struct topic *next;
+    int file, partition_count;
+    struct partition *partitions;
+    /* Held except during a sync. */
+    pthread_mutex_t lock;
+    pthread_cond_t is_sync_wanted;
+    long written, synced, prewritten;
+    bool is_syncing;
+    struct waiting acks, fetch;
+    struct buffer syncing_acks, response;
+};
+
+static int port;
+static struct topic *topics;
+static pthread_mutex_t topics_lock = PTHREAD_MUTEX_INITIALIZER;
+
+static void check(bool is_ok, const char *action) {
+    if (is_ok) return;
+    perror(action);
+    exit(1);
+}
+
+static void spawn(void *(*work)(void *), void *argument) {
+    pthread_t thread;
+    check(!pthread_create(&thread, NULL, work, argument) && !pthread_detach(thread), "pthread_create");
+}
+
+/* The wire format */
+
+static unsigned char *skip(struct input *in, long size) {
+    check(size >= 0 && size <= in->end - in->at, "truncated request");
+    return (in->at += size) - size;
+}
+
+static long get(struct input *in, int size) {
+    unsigned char *bytes = skip(in, size);
+    long value = (signed char)bytes[0];
+    for (int i = 1; i < size; i++) value = value * 256 + bytes[i];
+    return value;
+}
+
+static long peek_count(struct input in) { return get(&in, 4); }
+
+static void skip_string(struct input *in) {
+    long size = get(in, 2);
+    skip(in, size < 0 ? 0 : size);
+}
+
+static void *extend(struct buffer *out, long size) {
+    if (out->size + size > out->capacity) check((out->bytes = realloc(out->bytes, out->capacity = 2 * (out->size + size))), "realloc");
+    return out->bytes + (out->size += size) - size;
+}
+
+static void set(unsigned char *bytes, int size, long value) {
+    for (; size-- > 0; value >>= 8) bytes[size] = (unsigned char)value;
+}
+
+static void put(struct buffer *out, int size, long value) { set(extend(out, size), size, value); }
+
+static void put_string(struct buffer *out, const char *text) {
+    put(out, 2, strlen(text));
+    memcpy(extend(out, strlen(text)), text, strlen(text));
+}
+
+/* Begins a part that is prefixed with its length. */
+static long begin_part(struct buffer *out) {
+    put(out, 4, 0);
+    return out->size;
+}
+
+static void end_part(struct buffer *out, long start) { set(out->bytes + start - 4, 4, out->size - start); }
+
+/* Empties `out`. The client may be gone. */
+static void send_all(struct connection *connection, struct buffer *out) {
+    if (!out->size) return;
+    pthread_mutex_lock(&connection->sending);
+    send(connection->socket, out->bytes, out->size, MSG_NOSIGNAL);
+    pthread_mutex_unlock(&connection->sending);
+    out->size = 0;
+}
+
+/* Fetches and commits. The caller holds the topic's lock. */
+
+static struct partition *get_partition(struct topic *topic, struct input *in, struct buffer *out) {
+    long index = get(in, 4);
+    check(index >= 0 && index < topic->partition_count, "unknown partition");
+    put(out, 4, index);
+    put(out, 2, 0);
+    return &topic->partitions[index];
+}
+
+/* Adds the synced batches from `offset` on. Returns whether there is one. */
+static bool read_batches(struct topic *topic, struct partition *partition, long offset, long max_bytes, struct buffer *out) {
+    struct batch *batches = (struct batch *)partition->batches.bytes;
+    long count = partition->batches.size / sizeof *batches, at = 0, start = begin_part(out);
+    for (long end = count; at < end;) {
+        long middle = (at + end) / 2;
+        if (batches[middle].end_offset > offset) end = middle;
+        else at = middle + 1;
+    }
+    for (; at < count && batches[at].position < topic->synced; at++) {
+        long size = batches[at].size;
+        if (out->size > start && out->size - start + size > max_bytes) break;
+        check(pread(topic->file, extend(out, size), size, batches[at].position) == size, "pread");
+    }
+    end_part(out, start);
+    return out->size > start;
+}
+
+/* The waiting fetch is its correlation id, followed by its list of partitions. */
+static void answer_fetch(struct topic *topic, bool may_be_empty) {
+    if (!topic->fetch.content.size) return;
+    struct input in = {topic->fetch.content.bytes, topic->fetch.content.bytes + topic->fetch.content.size};
+    struct buffer *out = &topic->response;
+    long start = begin_part(out), correlation = get(&in, 4), count = get(&in, 4);
+    put(out, 4, correlation), put(out, 4, 0), put(out, 4, 1), put_string(out, topic->name), put(out, 4, count);
+    bool has_records = false;
+    while (count-- > 0) {
+        struct partition *partition = get_partition(topic, &in, out);
+        long offset = get(&in, 8), max_bytes = get(&in, 4);
+        put(out, 8, partition->end_offset), put(out, 8, partition->end_offset), put(out, 4, 0);
+        has_records |= read_batches(topic, partition, offset, max_bytes, out);
+    }
+    end_part(out, start);
+    if (has_records || may_be_empty) {
+        topic->fetch.content.size = 0;
+        send_all(topic->fetch.connection, out);
+    }
+    out->size = 0;
+}
+
+/* Small commits then change no file system metadata. Writing page by page keeps the folios small. */
+static void prewrite(struct topic *topic) {
+    static const char zeros[PAGE];
+    long at = (topic->written / PAGE + 1) * PAGE;
+    for (topic->prewritten = at + PREWRITE_BYTES; at < topic->prewritten; at += PAGE)
+        check(pwrite(topic->file, zeros, PAGE, at) == PAGE, "pwrite");
+}
+
+static void commit(struct topic *topic) {
+    long written = topic->written;
+    if (written - topic->synced <= SMALL_COMMIT_BYTES && written > topic->prewritten) prewrite(topic);
+    struct waiting acks = topic->acks;
+    topic->acks.content = topic->syncing_acks;
+    topic->syncing_acks = acks.content;
+    topic->is_syncing = true;
+    pthread_mutex_unlock(&topic->lock);
+    check(!fdatasync(topic->file), "fdatasync");
+    send_all(acks.connection, &topic->syncing_acks);
+    pthread_mutex_lock(&topic->lock);
+    topic->synced = written;
+    topic->is_syncing = false;
+    answer_fetch(topic, false);
+}
+
+/* Commits what is too large for a connection's own thread, and ends a fetch that has waited for up to a second. */
+static void *commit_forever(void *argument) {
+    struct topic *topic = argument;
+    pthread_mutex_lock(&topic->lock);
+    for (;;) {
+        struct timespec until;
+        clock_gettime(CLOCK_REALTIME, &until);
+        until.tv_sec++;
+        if (topic->written > topic->synced && !topic->is_syncing) commit(topic);
+        else if (pthread_cond_timedwait(&topic->is_sync_wanted, &topic->lock, &until)) answer_fetch(topic, true);
+    }
+    return NULL;
+}
+
+/* Requests */
+
+static struct topic *open_topic(const char *name) {
+    char pattern[NAME_BYTES + 16];
+    glob_t found;
+    snprintf(pattern, sizeof pattern, "%s-*/0.log", name);
+    check(!glob(pattern, 0, NULL, &found), "unknown topic");
+    struct topic *topic = malloc(sizeof *topic);
+    check(topic, "malloc");
+    *topic = (struct topic){.next = topics, .lock = PTHREAD_MUTEX_INITIALIZER, .is_sync_wanted = PTHREAD_COND_INITIALIZER};
+    strcpy(topic->name, name);
+    topic->partition_count = atoi(strrchr(found.gl_pathv[0], '-') + 1);
+    check((topic->partitions = calloc(topic->partition_count, sizeof *topic->partitions)), "calloc");
+    check((topic->file = open(found.gl_pathv[0], O_RDWR)) >= 0, "open");
+    globfree(&found);
+    spawn(commit_forever, topic);
+    return topics = topic;
+}
+
+/* Reads the start of a list of one topic, and starts that of the response. Returns the topic, locked. */
+static struct topic *lock_topic(struct input *in, struct buffer *out, bool is_metadata) {
+    char name[NAME_BYTES] = {0};
+    check(get(in, 4) == 1, "expected one topic");
+    long size = get(in, 2);
+    check(size < NAME_BYTES, "long topic name");
+    memcpy(name, skip(in, size), size);
+    pthread_mutex_lock(&topics_lock);
+    struct topic *topic = topics;
+    while (topic && strcmp(topic->name, name)) topic = topic->next;
+    if (!topic) topic = open_topic(name);
+    pthread_mutex_unlock(&topics_lock);
+    put(out, 4, 1);
+    if (is_metadata) put(out, 2, 0);
+    put_string(out, name);
+    pthread_mutex_lock(&topic->lock);
+    return topic;
+}
+
+static void produce(struct topic *topic, struct input *in, struct buffer *out) {
+    check(get(in, 4) == 1, "expected one partition");
+    put(out, 4, 1);
+    struct partition *partition = get_partition(topic, in, out);
+    long size = get(in, 4);
+    check(size >= BATCH_HEADER_BYTES, "truncated batch");
+    unsigned char *batch = skip(in, size);
+    put(out, 8, partition->end_offset), put(out, 8, -1), put(out, 4, 0);
+    set(batch, 8, partition->end_offset);
+    partition->end_offset += peek_count((struct input){batch + RECORD_COUNT_AT, batch + size});
+    *(struct batch *)extend(&partition->batches, sizeof(struct batch)) = (struct batch){partition->end_offset, topic->written, size};
+    check(pwrite(topic->file, batch, size, topic->written) == size, "pwrite");
+    topic->written += size;
+}
+
+static void list_offsets(struct topic *topic, struct input *in, struct buffer *out) {
+    long count = get(in, 4);
+    for (put(out, 4, count); count-- > 0;) {
+        struct partition *partition = get_partition(topic, in, out);
+        put(out, 8, -1), put(out, 8, get(in, 8) == EARLIEST ? 0 : partition->end_offset);
+    }
+}
+
+static struct topic *metadata(struct input *in, struct buffer *out) {
+    put(out, 4, 1), put(out, 4, 1), put_string(out, "127.0.0.1"), put(out, 4, port), put(out, 2, -1), put(out, 4, 1);
+    if (peek_count(*in) < 1) {
+        put(out, 4, 0);
+        return NULL;
+    }
+    struct topic *topic = lock_topic(in, out, true);
+    put(out, 1, 0), put(out, 4, topic->partition_count);
+    for (int index = 0; index < topic->partition_count; index++) {
+        put(out, 2, 0), put(out, 4, index);
+        /* Node 1 is the leader, the one replica, and the one member of the ISR. */
+        for (int i = 0; i < 5; i++) put(out, 4, 1);
+    }
+    return topic;
+}
+
+/* Version 3 of the response. Each API has one version, the oldest that librdkafka needs. */
+static void api_versions(struct buffer *out) {
+    static const int apis[][2] = {{PRODUCE, 3}, {FETCH, 4}, {LIST_OFFSETS, 1}, {METADATA, 1}, {API_VERSIONS, 3}, {INIT_PRODUCER_ID, 0}};
+    int count = sizeof apis / sizeof *apis;
+    put(out, 2, 0), put(out, 1, count + 1);
+    for (int i = 0; i < count; i++) put(out, 2, apis[i][0]), put(out, 2, apis[i][1]), put(out, 2, apis[i][1]), put(out, 1, 0);
+    put(out, 4, 0), put(out, 1, 0);
+}
+
+/* Returns the topic that the request has written to, if any. */
+static struct topic *handle(struct connection *connection, struct input in, struct buffer *out) {
+    long api = get(&in, 2), start = begin_part(out);
+    skip(&in, 2);
+    long correlation = get(&in, 4);
+    skip_string(&in);
+    put(out, 4, correlation);
+    struct topic *topic = NULL;
+    if (api == PRODUCE) {
+        skip_string(&in);
+        skip(&in, 6);
+        topic = lock_topic(&in, out, false);
+        produce(topic, &in, out);
+    } else if (api == FETCH) {
+        skip(&in, 17);
+        topic = lock_topic(&in, out, false);
+    } else if (api == LIST_OFFSETS) {
+        skip(&in, 4);
+        topic = lock_topic(&in, out, false);
+        list_offsets(topic, &in, out);
+    } else if (api == METADATA) {
+        topic = metadata(&in, out);
+    } else if (api == API_VERSIONS) {
+        api_versions(out);
+    } else {
+        check(api == INIT_PRODUCER_ID, "unknown API");
+        put(out, 4, 0), put(out, 2, 0), put(out, 8, 1), put(out, 2, 0);
+    }
+    end_part(out, start);
+    if (api == PRODUCE) {
+        if (topic->acks.connection != connection) topic->acks.content.size = 0;
+        topic->acks.connection = connection;
+        memcpy(extend(&topic->acks.content, out->size), out->bytes, out->size);
+    } else if (api == FETCH) {
+        answer_fetch(topic, true);
+        topic->fetch.connection = connection;
+        put(&topic->fetch.content, 4, correlation);
+        memcpy(extend(&topic->fetch.content, in.end - in.at), in.at, in.end - in.at);
+        answer_fetch(topic, false);
+    } else {
+        send_all(connection, out);
+    }
+    out->size = 0;
+    if (topic) pthread_mutex_unlock(&topic->lock);
+    return api == PRODUCE ? topic : NULL;
+}
+
+/* A small commit needs no second thread. */
+static void request_commit(struct topic *topic) {
+    pthread_mutex_lock(&topic->lock);
+    long unsynced = topic->written - topic->synced;
+    if (!topic->is_syncing && unsynced > SMALL_COMMIT_BYTES) pthread_cond_signal(&topic->is_sync_wanted);
+    else if (!topic->is_syncing && unsynced > 0) commit(topic);
+    pthread_mutex_unlock(&topic->lock);
+}
+
+/* The socket stays open, because a topic may still refer to it. */
+static void *serve(void *argument) {
+    struct connection *connection = argument;
+    struct buffer received = {0}, out = {0};
+    unsigned char *start = extend(&received, REQUEST_BYTES_MAX + READ_BYTES);
+    struct input in = {start, start};
+    for (long count; (count = recv(connection->socket, in.end, READ_BYTES, 0)) > 0;) {
+        struct topic *appended = NULL;
+        for (in.end += count; in.end - in.at >= 4;) {
+            long size = peek_count(in);
+            check(size + 4 < REQUEST_BYTES_MAX, "large request");
+            if (size + 4 > in.end - in.at) break;
+            unsigned char *request = skip(&in, size + 4);
+            appended = handle(connection, (struct input){request + 4, in.at}, &out) ?: appended;
+        }
+        if (appended) request_commit(appended);
+        if (in.at > start) memmove(start, in.at, in.end - in.at);
+        in = (struct input){start, start + (in.end - in.at)};
+    }
+    free(received.bytes);
+    free(out.bytes);
+    return NULL;
+}
+
+int main(int argc, char **argv) {
+    if (argc != 3) {
+        fputs("usage: minimal PORT FOLDER\n", stderr);
+        return 2;
+    }
+    check(!chdir(argv[2]), argv[2]);
+    int listener = socket(AF_INET, SOCK_STREAM, 0), yes = 1;
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(port = atoi(argv[1])), .sin_addr = {htonl(INADDR_LOOPBACK)}};
+    /* Connections inherit TCP_NODELAY. */
+    setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &yes, sizeof yes);
+    setsockopt(listener, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
+    check(!bind(listener, (struct sockaddr *)&address, sizeof address) && !listen(listener, 64), "listen");
+    puts("ready");
+    fflush(stdout);
+    for (;;) {
+        struct connection *connection = malloc(sizeof *connection);
+        check(connection, "malloc");
+        *connection = (struct connection){accept(listener, NULL, NULL), PTHREAD_MUTEX_INITIALIZER};
+        check(connection->socket >= 0, "accept");
+        spawn(serve, connection);
+    }
+}
