@@ -45,7 +45,7 @@ impl LogManager {
             log.seal_indexes();
             let sealed = log.take_sealed_indexes().into_iter().map(|(base, bytes)| (index_path(&found.name, base), bytes));
             let mut files: Vec<_> = sealed.collect();
-            let has_snapshot = recovered.end == recovered.start || recovered.snapshot == Some(recovered.end);
+            let has_snapshot = recovered.end == Offset::ZERO || recovered.snapshot == Some(recovered.end);
             if has_snapshot && files.is_empty() && !log.has_unsaved_epochs() {
                 files.extend(log.active_index());
             } else {

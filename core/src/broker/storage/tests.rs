@@ -66,7 +66,7 @@ fn a_recovered_log_is_claimed_once_and_its_handle_is_not_reused() {
 #[test]
 fn a_shutdown_saves_the_snapshot_and_epochs_that_an_unclaimed_log_lacks() {
     let saved = |snapshot, epochs_saved| {
-        let log = Recovered { end: Offset(3), snapshot, epochs_saved, ..Recovered::empty() };
+        let log = Recovered { start: Offset(3), end: Offset(3), snapshot, epochs_saved, ..Recovered::empty() };
         let mut t = Test::new(1, recovered(vec![found_log("t-0", Ok(log))], &[]));
         t.storage.save_unclaimed(&mut t.cx);
         t.ops().into_iter().filter_map(|(_, op)| if let StoreOp::Save { name, .. } = op { Some(name) } else { None }).collect::<Vec<_>>()
@@ -74,6 +74,7 @@ fn a_shutdown_saves_the_snapshot_and_epochs_that_an_unclaimed_log_lacks() {
     let snapshot = format!("t-0/{:020}.snapshot", 3);
     assert_eq!(saved(Some(Offset(3)), true), [""; 0]);
     assert_eq!(saved(Some(Offset(1)), true), [&*snapshot]);
+    assert_eq!(saved(None, true), [&*snapshot], "also if all its records are deleted");
     assert_eq!(saved(Some(Offset(3)), false), ["t-0/leader-epoch-checkpoint", &*snapshot]);
 }
 
