@@ -137,6 +137,7 @@ impl Planner<'_> {
         records.extend(self.void_elr(resource, after));
         if resource.kind == ResourceKind::Topic {
             records.extend(self.tiering_records(&resource.name, after, self.image.altered_origin(), earlier));
+            records.extend(self.fence_followers(&resource.name, after));
         }
         Ok(records)
     }

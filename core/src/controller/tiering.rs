@@ -9,7 +9,7 @@ use crate::config::remote::{self, ID, ORIGIN, Origin, Owner, RemoteTopicId};
 use crate::config::{Layers, Properties, topic};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
-use crate::wire::records::metadata::ConfigRecord;
+use crate::wire::records::metadata::{ConfigRecord, PartitionChangeRecord};
 use rand::Rng as _;
 
 /// Announced in the registration of a broker that has a bucket, followed by a checksum of its URL. It is never finalized.
@@ -132,6 +132,16 @@ impl Planner<'_> {
             (true, false) => [ID, ORIGIN].map(|name| record(Resource::topic(topic), name, None)).into(),
             (false, false) | (true, true) => Vec::new(),
         }
+    }
+
+    /// Bumps the leader epochs of an existing topic that becomes tiered. A follower that had not read this metadata yet would take its leader's local
+    /// start for the log start offset, and tell consumers that the uploaded records are deleted.
+    pub(super) fn fence_followers(&self, name: &str, after: &Properties) -> Vec<Record> {
+        let is_enabled_now = self.image.remote_id(name).is_none() && remote::is_enabled(after, self.image.layers(self.config));
+        let Some(topic) = self.image.topic(name).filter(|_| is_enabled_now) else { return Vec::new() };
+        let leaders = topic.partitions.iter().filter_map(|(index, partition)| Some((*index, partition.leader?)));
+        let bump = |(partition_id, leader)| PartitionChangeRecord { partition_id, topic_id: topic.id, leader, ..Default::default() };
+        leaders.map(bump).map(Record::PartitionChange).collect()
     }
 
     fn next_remote_id(&mut self, earlier: &[Record]) -> RemoteTopicId {

@@ -120,3 +120,15 @@ fn a_tiered_topic_cannot_inherit_compaction() {
     assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "true"), ("cleanup.policy", "delete")]), "");
     assert_eq!(replace(&mut cluster, BROKER, &defaults), "");
 }
+
+#[test]
+fn tiering_an_existing_topic_bumps_its_leader_epochs_once() {
+    let mut cluster = with_bucket();
+    let topics = vec![CreatableTopic { name: "t".to_owned(), num_partitions: 2, replication_factor: 1, ..Default::default() }];
+    cluster.bench.run(|it| it.create_topics(&CreateTopicsRequest { topics, ..Default::default() }));
+    for _ in 0..2 {
+        assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "true")]), "");
+        let partitions = cluster.bench.controller.image().topic("t").unwrap().partitions.values();
+        assert_eq!(partitions.map(|it| (it.leader, it.leader_epoch.0)).collect::<Vec<_>>(), [(Some(BrokerId(1)), 1); 2]);
+    }
+}
