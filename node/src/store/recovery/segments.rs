@@ -36,7 +36,16 @@ impl Loader<'_> {
         };
         let next = inventory.base_after(base);
         let (end, synced) = (next.unwrap_or(Offset(i64::MAX)), next.is_none().then(|| self.synced()));
-        let span = Span { base, bytes, end, has_gaps: self.compacted.is_some(), may_end_early: true, synced, epochs: Arc::default() };
+        let span = Span {
+            base,
+            bytes,
+            end,
+            has_gaps: self.compacted.is_some(),
+            may_end_early: true,
+            may_be_torn: true,
+            synced,
+            epochs: Arc::default(),
+        };
         Ok(Cursor::new(self.open(Kind::Log, base).await?, layout, span, chunk))
     }
 

@@ -32,7 +32,7 @@ impl Walk {
 
 /// Why a walk ended early.
 pub(crate) struct Stop {
-    /// Whether the disk could not read, which says nothing of what is there: such a tail is never cut.
+    /// The disk could not read, or the previous batch is corrupt and may end elsewhere. Nothing is known of such a tail, so it is never cut.
     pub(crate) unreadable: bool,
     /// What is wrong, and where.
     pub(crate) why: String,
@@ -59,7 +59,8 @@ pub(crate) async fn walk(mut walk: Walk, cursor: &mut Cursor, rules: Rules, mut 
             }
             Ok(None) => return walk,
             Err(why) => {
-                let stop = Stop { unreadable: matches!(why, Unreadable::Io(_)), why: format!("byte {position} of segment {base}: {why}") };
+                let unreadable = matches!(why, Unreadable::Io(_)) || cursor.check_previous().await.is_err();
+                let stop = Stop { unreadable, why: format!("byte {position} of segment {base}: {why}") };
                 return Walk { stopped: Some(stop), ..walk };
             }
         }

@@ -2,7 +2,7 @@
 //! all find their batches here (docs/INTEGRITY.md).
 //!
 //! A batch begins where the previous one ends, or where the layout file says. A gap that is not recorded there, as in a segment that Kafka
-//! compacted, is accepted only if the batch also fits before its successor.
+//! compacted, is accepted only if the batch also fits before its successors.
 
 use super::index::{FLOORS, OFFSET_ENTRY, OffsetEntry, search};
 use super::layout::{Boundary, Layout};
@@ -13,6 +13,9 @@ use klamm_core::log::epochs::Epochs;
 use klamm_core::wire::batch::{Batch, BatchHeader};
 use klamm_core::{mutant, probe};
 use std::sync::Arc;
+
+/// How many batches after an unrecorded gap must be in order. The base offsets of the first ones may be corrupt too.
+const SUCCESSORS: usize = 4;
 
 /// What is known about a segment without reading it.
 #[derive(Clone, Debug)]
@@ -25,6 +28,8 @@ pub(crate) struct Span {
     pub(crate) has_gaps: bool,
     /// It may also have removed the last ones.
     pub(crate) may_end_early: bool,
+    /// A crash may have left an incomplete batch.
+    pub(crate) may_be_torn: bool,
     /// An offset at which a batch ended when the log was synced. It takes the place of `end` while that is unknown.
     pub(crate) synced: Option<Offset>,
     /// Empty while they are unknown.
@@ -178,10 +183,21 @@ impl Cursor {
 
     async fn fits_after_gap(&mut self, header: &BatchHeader) -> Result<bool, Unreadable> {
         self.check_previous().await?;
-        let (position, end) = (self.position + u64::from(header.bytes), header.next_offset());
-        Ok(self.span.synced.is_none_or(|synced| synced <= self.offset || end <= synced)
-            && self.recorded(position).await?.is_none_or(|gap| gap.before == end)
-            && self.header_if_valid(position).await?.is_none_or(|next| end <= next.base_offset))
+        let (mut position, mut end) = (self.position + u64::from(header.bytes), header.next_offset());
+        if self.recorded(position).await?.is_some_and(|gap| gap.before != end) {
+            return Ok(false);
+        }
+        for checked in 0..SUCCESSORS {
+            if end > self.span.end || (checked == 0 && self.span.synced.is_some_and(|synced| self.offset < synced && synced < end)) {
+                return Ok(false);
+            }
+            let Some(next) = self.header_if_valid(position).await? else { return Ok(position >= self.span.bytes || self.span.may_be_torn) };
+            if next.base_offset < end || (next.base_offset == end && checked > 0) {
+                return Ok(next.base_offset == end);
+            }
+            (position, end) = (position + u64::from(next.bytes), next.next_offset());
+        }
+        Ok(true)
     }
 
     /// Compares the checksum of the previous batch. If its length or offset delta is corrupt, it can seem to be followed by a gap.

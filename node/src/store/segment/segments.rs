@@ -154,7 +154,16 @@ impl Segments {
     /// What a cursor needs to know about one of the segments, which ends at `end`.
     pub(crate) fn span(&self, segment: &Segment, end: Offset) -> Span {
         let (has_gaps, may_end_early) = (self.compacted.is_some(), Compacted::allows_gap_before(self.compacted, end));
-        Span { base: segment.base, bytes: segment.bytes, end, has_gaps, may_end_early, synced: None, epochs: Arc::clone(&self.epochs) }
+        Span {
+            base: segment.base,
+            bytes: segment.bytes,
+            end,
+            has_gaps,
+            may_end_early,
+            may_be_torn: false,
+            synced: None,
+            epochs: Arc::clone(&self.epochs),
+        }
     }
 
     pub(crate) fn cleaned_size(&self) -> CleanedSize {

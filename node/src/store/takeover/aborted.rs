@@ -35,7 +35,16 @@ pub(super) async fn is_confirmed(fs: &AnyFs, folder: &str, inventory: &Inventory
 /// The batch that holds `offset`, if it is there and intact.
 async fn batch_at(fs: &AnyFs, folder: &str, inventory: &Inventory, offset: Offset) -> io::Result<Option<Batch>> {
     let Some((&base, &bytes)) = inventory.logs.range(..=offset).next_back() else { return Ok(None) };
-    let span = Span { base, bytes, end: Offset(i64::MAX), has_gaps: true, may_end_early: true, synced: None, epochs: Arc::default() };
+    let span = Span {
+        base,
+        bytes,
+        end: Offset(i64::MAX),
+        has_gaps: true,
+        may_end_early: true,
+        may_be_torn: true,
+        synced: None,
+        epochs: Arc::default(),
+    };
     let mut cursor = Cursor::new(fs.open(&Kind::Log.path(folder, base), Open::Existing).await?, Layout::new(base, None), span, READ_BYTES);
     let index = if_found(fs.open(&Kind::Offsets.path(folder, base), Open::Existing).await)?;
     let read = async {
