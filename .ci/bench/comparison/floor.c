@@ -2,11 +2,14 @@
  *
  *   floor append sync|writeback|direct|uring MIB   Appends 1 MiB at a time to six files, durably, with a thread for each.
  *   floor commit WRITERS SECONDS                   Each writer commits 2,000 records of 1 KiB per second in groups, to a prewritten file.
- *                                                  A record's latency ends when all writers have committed it. */
+ *                                                  A record's latency ends when all writers have committed it.
+ *   floor busy-commit WRITERS SECONDS              The same, while a thread of idle priority keeps each core from sleeping. Those delay no
+ *                                                  writer, unless a hypervisor limits the machine's CPU time. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <linux/io_uring.h>
 #include <pthread.h>
+#include <sched.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -119,6 +122,17 @@ static void *commit_in_groups(void *index) {
     return NULL;
 }
 
+static void *spin(void *unused) {
+    check(!sched_setscheduler(0, SCHED_IDLE, &(struct sched_param){0}), "sched_setscheduler");
+    for (;;) now();
+    return unused;
+}
+
+static void keep_cores_busy(void) {
+    pthread_t thread;
+    for (long i = 0; i < sysconf(_SC_NPROCESSORS_ONLN); i++) check(!pthread_create(&thread, NULL, spin, NULL), "pthread_create");
+}
+
 static int compare(const void *one, const void *other) { return (*(double *)one > *(double *)other) - (*(double *)one < *(double *)other); }
 
 static void commit(long writers, double seconds) {
@@ -143,13 +157,14 @@ static void commit(long writers, double seconds) {
 }
 
 int main(int argc, char **argv) {
-    if (argc != 4 || (strcmp(argv[1], "append") && strcmp(argv[1], "commit"))) {
-        fputs("usage: floor append sync|writeback|direct|uring MIB, or floor commit WRITERS SECONDS\n", stderr);
+    if (argc != 4 || (strcmp(argv[1], "append") && strcmp(argv[1], "commit") && strcmp(argv[1], "busy-commit"))) {
+        fputs("usage: floor append sync|writeback|direct|uring MIB, or floor commit|busy-commit WRITERS SECONDS\n", stderr);
         return 2;
     }
     check((buffer = aligned_alloc(PAGE, MIB)), "aligned_alloc");
     for (int i = 0; i < MIB; i++) buffer[i] = (char)random();
     method = argv[2];
+    if (!strcmp(argv[1], "busy-commit")) keep_cores_busy();
     if (!strcmp(argv[1], "append")) append(atol(argv[3]));
     else commit(atol(argv[2]), atof(argv[3]));
 }

@@ -74,7 +74,8 @@ def latency(results: Results, case: str, peer: Peer, topic: str, sizes: Sizes) -
 def disk_alone(results: Results, folder: Path, nodes: int, sizes: Sizes) -> None:
     for method, name in APPENDS.items() if nodes == 1 else ():
         results.record("disk", f"append, {name}", "disk", nodes, partial(disk.append_rate, folder, method, sizes.records_1_kib * KIB))
-    results.record("disk", "group commit", "disk", nodes, partial(disk.floor, folder, "commit", nodes, sizes.seconds / 2))
+    for command, name in ("commit", "group commit"), ("busy-commit", "group commit, no idle core"):
+        results.record("disk", name, "disk", nodes, partial(disk.floor, folder, command, nodes, sizes.seconds / 2))
 
 
 def narrow_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
