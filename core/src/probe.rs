@@ -587,6 +587,12 @@ mutants! {
     SnapshotOvertakesEpochs = "snapshot-overtakes-epochs",
     /// Cold reads and compaction that yield to commits never get their turn again.
     BulkWorkStarves = "bulk-work-starves",
+    /// After a power loss, recovery takes a corrupt batch that was synced in the last second for a torn write.
+    RecentCorruptionTruncated = "recent-corruption-truncated",
+    /// A log that is re-replicated deletes its old segments at once, although they may have the only intact copy of a batch.
+    ReplacedNotKept = "replaced-not-kept",
+    /// The old segments of a log are deleted before it has replicated their offsets again.
+    ReplacedDeletedEarly = "replaced-deleted-early",
 }
 
 #[cfg(feature = "sim")]

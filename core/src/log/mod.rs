@@ -11,6 +11,7 @@ pub mod clean;
 mod copy;
 pub mod epochs;
 pub mod producers;
+pub mod replaced;
 pub mod segments;
 pub mod snapshot;
 pub(crate) mod store_op;

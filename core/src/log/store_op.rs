@@ -59,7 +59,8 @@ pub enum StoreOp {
         to: Offset,
     },
     /// Drops everything that the log holds, so that it begins and ends at `at`, durably: no record, no leader epoch, no producer. A log that is
-    /// `Damaged` takes it as well, and is whole again; so does one that a full disk has closed.
+    /// `Damaged` takes it as well, and is whole again; so does one that a full disk has closed. The files of the segments above `at` stay
+    /// as [replaced segments](super::replaced).
     Restart {
         /// Which.
         log: LogId,
@@ -133,7 +134,7 @@ pub enum StoreOp {
         /// The whole new content.
         bytes: Bytes,
     },
-    /// Removes a small file, if it is there.
+    /// Removes a small file, if it is there, or [replaced segments](super::replaced).
     Remove {
         /// Where.
         dir: DirId,

@@ -24,6 +24,8 @@ Examples:
   klamm repair server.properties                      report corrupt logs, and change nothing
   klamm repair server.properties --apply orders-0     drop the corrupt batches of one partition
   klamm repair --data klamm-data --apply orders-0     the same for a node without a properties file
+  klamm repair server.properties --apply orders-0 --from broker-2
+                                                      replace them with those of another node's replica
   klamm repair server.properties --apply __cluster_metadata-0 --from broker-2
                                                       complete a controller's metadata log with another node's
 
@@ -33,7 +35,7 @@ pub(super) struct Repair {
     /// Repair this partition; may be repeated
     #[arg(long, value_name = "TOPIC-PARTITION")]
     apply: Vec<String>,
-    /// Take lost metadata from this log directory of another node; may be repeated
+    /// Take lost records or metadata from this log directory of another node; may be repeated
     #[arg(long, value_name = "DIR")]
     from: Vec<PathBuf>,
     /// Set a property, overriding the file
@@ -47,7 +49,7 @@ pub(super) struct Repair {
     file: Option<PathBuf>,
 }
 
-/// What the repair of the metadata log needs to know.
+/// The node's place in its cluster.
 struct Node {
     id: BrokerId,
     is_controller: bool,
@@ -118,8 +120,9 @@ impl Repair {
             if cluster != cluster_of(&config.log_dirs[0]).await? {
                 return Err(vec![format!("--from: {} belongs to another cluster", path.display())]);
             }
-            if !logs.contains(METADATA_FOLDER) {
-                return Err(vec![format!("--from: {} has no folder {METADATA_FOLDER}", path.display())]);
+            if logs.is_empty() || (!self.apply.is_empty() && !self.apply.iter().any(|folder| logs.contains(folder))) {
+                let folder = self.apply.first().map_or(METADATA_FOLDER, String::as_str);
+                return Err(vec![format!("--from: {} has no folder {}", path.display(), folder.escape_debug())]);
             }
             copies.push(copy);
         }
@@ -128,7 +131,18 @@ impl Repair {
 
     /// Returns whether the log is usable now.
     async fn repair_log(&self, path: &Path, dir: &Directory<Disk>, folder: &str, node: &Node) -> io::Result<bool> {
-        let Some(mut damage) = dir.check(folder).await? else {
+        if let Some(offsets) = dir.replaced_offsets(folder).await? {
+            let (first, last) = (offsets.start, offsets.end.plus(-1));
+            if self.apply.is_empty() {
+                println!(
+                    "{folder}: offsets {first} to {last} are not re-replicated yet; if no other replica has them, a repair restores them"
+                );
+            } else {
+                dir.restore_replaced(folder).await?;
+                println!("{folder}: restored offsets {first} to {last} from the replaced segments");
+            }
+        }
+        let Some(mut damage) = dir.check_with(folder, &node.copies).await? else {
             if !self.apply.is_empty() {
                 dir.reset_derived_files(folder).await?;
                 println!("{folder}: all batches are intact; the next start rebuilds its indexes and leader epochs");
@@ -195,6 +209,9 @@ fn describe(folder: &str, damage: &Damage) {
     for lost in damage.lost() {
         println!("{folder}: offsets {} to {} are corrupt or missing", lost.start, lost.end.plus(-1));
     }
+    for restored in damage.restored() {
+        println!("{folder}: offsets {} to {} are corrupt or missing, but another copy has them", restored.start, restored.end.plus(-1));
+    }
     for (producer, batches) in damage.interrupted_transactions() {
         let Some((first, last)) = batches.first().zip(batches.last()) else { continue };
         println!(
@@ -205,7 +222,7 @@ fn describe(folder: &str, damage: &Damage) {
             last.end.plus(-1)
         );
     }
-    if damage.lost().is_empty() {
+    if damage.lost().is_empty() && damage.restored().is_empty() {
         println!("{folder}: a checkpoint file is corrupt; a repair loses no records");
     }
 }

@@ -11,11 +11,12 @@ use super::format::names::{
 };
 use super::format::properties::{Identity, MetaProperties};
 use super::format::replace::replace;
+use super::format::replaced::ReplacedSegment;
 use super::journal::{self, Leftovers};
 use super::log::{DirContext, LogState};
 use super::options::Options;
 use super::permits::Permits;
-use super::recovery::{How, STALE_LOGS_FILE, reconcile};
+use super::recovery::{How, InvalidTail, STALE_LOGS_FILE, reconcile};
 use super::router::{Router, Routes};
 use super::segment::cache::OpenFiles;
 use super::tasks::{Tasks, at_most};
@@ -28,7 +29,7 @@ use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, LogId, Offset, Uuid};
 use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE, SYNCED_METADATA};
 use klamm_core::log::snapshot::CHECKPOINT;
-use klamm_core::log::{FoundDir, FoundLog};
+use klamm_core::log::{FoundDir, FoundLog, replaced};
 use klamm_core::probe;
 use klamm_core::store::StoreFault;
 use klamm_core::wire::records::control::FIRST_CHECKPOINT;
@@ -114,6 +115,8 @@ struct Ready {
     logs: Vec<String>,
     starts: BTreeMap<String, Offset>,
     leftovers: Leftovers,
+    /// Its broker epoch file names `log.durability=fsync`, or is corrupt.
+    may_have_synced: bool,
 }
 
 pub(super) type Parts = (Router, SortedMap<DirId, Worker>, OpenFiles, Vec<(DirId, Result<FoundDir, OpenError>)>);
@@ -134,6 +137,10 @@ async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Opti
     if entered().any(|ready| ready.saved.contains_key(STALE_LOGS_FILE)) {
         entered().for_each(|ready| ready.dir.set_has_moved_logs());
     }
+    let tail = if entered().any(|ready| ready.may_have_synced) { InvalidTail::Inspect } else { InvalidTail::Truncate };
+    if entered().any(|ready| ready.dir.bounds.has_corrupt_record()) {
+        forget_broker_epoch(&mut ready).await;
+    }
     recreate_missing(&mut ready).await;
     let mut work = Vec::new();
     for (at, (_, ready)) in ready.iter().enumerate() {
@@ -143,7 +150,7 @@ async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Opti
     }
     let recovering = work.into_iter().map(|(at, id, folder)| {
         let ready = ready[at].1.as_ref().expect("it has logs");
-        async move { (at, recover_log(ready, id, folder, &options).await) }
+        async move { (at, recover_log(ready, id, folder, tail, &options).await) }
     });
     let recovered = at_most(options.recoveries, recovering).await;
     let (files, routes, files_per_dir) = (OpenFiles::new(options.open_files), Routes::default(), options.open_files / ready.len().max(1));
@@ -202,6 +209,18 @@ fn infer_bounds(all: &mut [(DirId, Result<Ready, OpenError>)]) {
     }
 }
 
+/// Makes this start count as unclean (KIP-966). Without its bound, nothing shows that a log has lost batches, its folder or its topic id.
+async fn forget_broker_epoch(dirs: &mut [(DirId, Result<Ready, OpenError>)]) {
+    for (_, outcome) in dirs {
+        let Some(fs) = outcome.as_mut().ok().and_then(|ready| ready.saved.remove(EPOCH_FILE).map(|_| ready.dir.fs.clone())) else {
+            continue;
+        };
+        if let Err(error) = remove_if_there(&fs, EPOCH_FILE).await.and(sync_dir(&fs, "").await) {
+            *outcome = Err(disk(error));
+        }
+    }
+}
+
 /// Adds the logs whose folders have disappeared. A folder that was moved to another directory of this node has not.
 async fn recreate_missing(dirs: &mut [(DirId, Result<Ready, OpenError>)]) {
     let present: BTreeSet<String> = dirs.iter().flat_map(|(_, ready)| ready.iter().flat_map(|ready| ready.logs.clone())).collect();
@@ -225,8 +244,9 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
     let bounds = Bounds::read(fs.clone()).await.map_err(disk)?;
     let leftovers = journal::replay(&fs, &bounds).await.map_err(|error| disk(format!("replaying the journal: {error}")))?;
     let mut ready_logs = Vec::new();
-    let mut saved = BTreeMap::new();
+    let (mut saved, mut has_epoch_file) = (BTreeMap::new(), false);
     for entry in fs.list("").await.map_err(disk)? {
+        has_epoch_file |= entry.name == EPOCH_FILE;
         if entry.is_dir && is_deleted_folder(&entry.name) {
             probe!("recovery removed a folder that was half made or half removed");
             remove_folder(&fs, &entry.name).await.map_err(disk)?;
@@ -250,15 +270,18 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
         };
     }
     // The broker must not take these for absent if they are corrupt or lost.
-    for name in [CATCH_UP_FILE, DIR_IDS_FILE].into_iter().filter(|name| !checksums.of(name).is_empty()) {
-        saved.entry(name.to_owned()).or_default();
+    for (name, substitute) in [(CATCH_UP_FILE, String::new()), (DIR_IDS_FILE, checksums.digits_of(DIR_IDS_FILE))] {
+        if !checksums.of(name).is_empty() {
+            saved.entry(name.to_owned()).or_insert(substitute.into());
+        }
     }
+    let may_have_synced = ran_with_fsync(&saved) || (has_epoch_file && !saved.contains_key(EPOCH_FILE));
     let (points, starts) = (decode_offsets(saved.remove(POINTS_FILE).as_ref()), decode_offsets(saved.get(STARTS_FILE)));
     // A bound of which only the end is known can be far too low for a voter to rely on.
     let synced = bounds.get(METADATA_FOLDER).filter(|bound| bound.end > Offset::ZERO && *bound != Bound::up_to(bound.topic, bound.end));
     saved.extend(synced.map(|bound| (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))));
     let dir = Arc::new(Dir::new(id, fs, Some(held), points, bounds));
-    Ok(Ready { dir, properties, clean, saved, logs: ready_logs, starts, leftovers })
+    Ok(Ready { dir, properties, clean, saved, logs: ready_logs, starts, leftovers, may_have_synced })
 }
 
 fn check(properties: &MetaProperties, identity: &Identity) -> Result<(), OpenError> {
@@ -293,6 +316,12 @@ async fn save_others(fs: &AnyFs, folder: &str, saved: &mut BTreeMap<String, Byte
     const RESHAPING: [&str; 5] = [RESTART, SWAP, CLEANED, COMPACTED_FILE, CORRUPT];
     let entries = fs.list(folder).await?;
     let checksums = Checksums::among(&entries);
+    // Recovery completes an interrupted restart, which may keep segments.
+    if folder != METADATA_FOLDER
+        && entries.iter().any(|entry| ReplacedSegment::parse(&entry.name).is_some() || entry.name.ends_with(RESTART))
+    {
+        saved.insert(replaced::path(folder, replaced::ALL), Bytes::new());
+    }
     for entry in entries {
         if entry.is_dir || OWN.iter().chain(&RESHAPING).any(|own| entry.name.ends_with(own)) {
             continue;
@@ -335,13 +364,13 @@ fn decode_offsets(file: Option<&Bytes>) -> BTreeMap<String, Offset> {
     file.and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default()
 }
 
-async fn recover_log(ready: &Ready, id: LogId, folder: String, options: &Options) -> (LogState, FoundLog) {
+async fn recover_log(ready: &Ready, id: LogId, folder: String, tail: InvalidTail, options: &Options) -> (LogState, FoundLog) {
     let dir = &ready.dir;
     let point = dir.point(&folder).unwrap_or_default();
     let start = reconcile::start(dir, &folder, ready.starts.get(&folder).copied().unwrap_or_default());
     let how = if ready.clean.is_some() { How::Trust { point } } else { How::Scan { point } };
     let topic = reconcile::topic(dir, &folder).await;
-    let (state, found) = match reconcile::load(dir, &folder, how, start, options).await {
+    let (state, found) = match reconcile::load(dir, &folder, how, tail, start, options).await {
         Ok(loaded) => (LogState::recovered(loaded.recovered.start, Ok(loaded.segments)), Ok(loaded.recovered)),
         Err(fault) => (LogState::recovered(start, Err(fault.clone())), Err(fault)),
     };

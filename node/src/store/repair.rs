@@ -1,14 +1,16 @@
 //! Offline repair of corrupt logs, for when no other replica has a good copy. Intact batches keep their offsets; corrupt segments are kept aside.
 
+mod copies;
 mod interrupted;
 #[cfg(feature = "http")]
 mod lost_metadata;
 mod metadata;
+mod replaced;
 
 use super::format::bound::{Bound, CleanedSize};
 use super::format::bounds::Bounds;
 use super::format::checksum::{Checksums, Verdict};
-use super::format::deletion::set_aside;
+use super::format::deletion::prepare_aside;
 use super::format::inventory::Inventory;
 use super::format::io::{read_at_most, read_text, remove_if_there, sync_dir, sync_file};
 pub use super::format::names::CORRUPT;
@@ -56,6 +58,11 @@ pub struct Directory<F: Fs> {
 pub struct Damage {
     folder: String,
     lost: Vec<Range<Offset>>,
+    /// For each lost range, the leader epoch that follows it.
+    epochs_after: Vec<LeaderEpoch>,
+    /// What copies of the log have, and the ranges that are therefore not lost.
+    found: copies::Found,
+    restored: Vec<Range<Offset>>,
     interrupted: Interrupted,
     /// Segments to rewrite, with the arguments that select their intact batches.
     segments: Vec<(Range<Offset>, LeaderEpoch)>,
@@ -72,6 +79,12 @@ impl Damage {
     #[must_use]
     pub fn lost(&self) -> &[Range<Offset>] {
         &self.lost
+    }
+
+    /// The offsets that are corrupt or missing here, and that a repair takes from another copy.
+    #[must_use]
+    pub fn restored(&self) -> &[Range<Offset>] {
+        &self.restored
     }
 
     /// The transactions that were open at a loss, which may include their markers. A repair drops these batches of theirs, although they are intact.
@@ -120,6 +133,21 @@ impl<F: Fs> Directory<F> {
     /// # Errors
     /// As the disk reports.
     pub async fn check(&self, folder: &str) -> io::Result<Option<Damage>> {
+        self.check_with(folder, &[]).await
+    }
+
+    /// As [`Self::check`], for a repair that takes a partition's lost batches from these directories of other nodes where they have them.
+    ///
+    /// # Errors
+    /// As a disk reports.
+    pub async fn check_with(&self, folder: &str, others: &[Self]) -> io::Result<Option<Damage>> {
+        let damage = self.scan(folder, copies::Found::default()).await?;
+        let Some(lossy) = damage.as_ref().filter(|_| folder != METADATA_FOLDER) else { return Ok(damage) };
+        let found = self.find_in_copies(lossy, others).await?;
+        if found.is_empty() { Ok(damage) } else { self.scan(folder, found).await }
+    }
+
+    async fn scan(&self, folder: &str, found: copies::Found) -> io::Result<Option<Damage>> {
         let inventory = self.inventory(folder).await?;
         if inventory.restart.is_some() || !inventory.swaps.is_empty() {
             return Err(io::Error::other("a compaction or truncation was interrupted; start the node once to complete it"));
@@ -132,16 +160,28 @@ impl<F: Fs> Directory<F> {
         let compacted = read_compacted(&self.fs, folder).await;
         let has_gaps = !matches!(compacted, Ok(None));
         let is_cleaned_part_whole = bound.cleaned.missing_from(&inventory.logs) == 0;
-        let (lost, interrupted, segments, copies) = Default::default();
-        let mut damage =
-            Damage { folder: folder.to_owned(), lost, interrupted, segments, offsets: start..start, epoch: bound.epoch, copies };
+        let (lost, epochs_after, restored, interrupted, segments, copies) = Default::default();
+        let mut damage = Damage {
+            folder: folder.to_owned(),
+            lost,
+            epochs_after,
+            found,
+            restored,
+            interrupted,
+            segments,
+            offsets: start..start,
+            epoch: bound.epoch,
+            copies,
+        };
         let mut intact_segments = Vec::new();
         damage.skip_to(first.unwrap_or(start), Skipped::Unknown);
         let mut epoch = LeaderEpoch(0);
         for base in inventory.logs.keys() {
             let following = inventory.logs.range(base.plus(1)..).next().map(|(base, _)| *base);
             let offsets = *base..following.unwrap_or(bound.end);
-            let Salvaged { batches, tail } = self.salvage(folder, offsets.clone(), epoch).await?;
+            let mut segment = self.salvage(folder, offsets.clone(), epoch).await?;
+            let restored = damage.found.fill(*base, &mut segment);
+            let Salvaged { batches, tail, .. } = segment;
             let is_whole = tail == Skipped::Nothing && batches.iter().all(|(skipped, _)| *skipped == Skipped::Nothing);
             let (found, before) = (damage.lost.len(), epoch);
             for (skipped, batch) in batches.iter().take_while(|(_, it)| it.header().base_offset < offsets.end || following.is_none()) {
@@ -150,6 +190,7 @@ impl<F: Fs> Directory<F> {
                 if !(has_gaps && *skipped == Skipped::Nothing) && damage.offsets.end < bound.end.max(point) {
                     damage.skip_to(header.base_offset, *skipped);
                 }
+                damage.epochs_after.resize(damage.lost.len(), header.leader_epoch);
                 damage.interrupted.on_batch(header);
                 (damage.offsets.end, epoch) = (header.next_offset(), header.leader_epoch);
             }
@@ -162,13 +203,15 @@ impl<F: Fs> Directory<F> {
                 damage.skip_to(offsets.end.min(bound.end.max(point)), if has_its_size { tail } else { Skipped::Unknown });
             }
             damage.offsets.end = damage.offsets.end.max(following.unwrap_or(*base));
-            if !is_whole && damage.lost.len() > found {
+            if (!is_whole && damage.lost.len() > found) || !restored.is_empty() {
                 damage.segments.push((offsets, before));
             } else {
                 intact_segments.push((offsets, before));
             }
+            damage.restored.extend(restored);
         }
         damage.skip_to(bound.end, Skipped::Unknown);
+        damage.epochs_after.resize(damage.lost.len(), bound.epoch);
         let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
         let has_dropped = |offsets: &Range<Offset>| dropped.range(offsets.start..).next().is_some_and(|base| *base < offsets.end);
         // These come first, so that a repair that is cut short still finds the loss.
@@ -177,7 +220,7 @@ impl<F: Fs> Directory<F> {
         if folder == METADATA_FOLDER {
             self.check_metadata(&mut damage).await?;
         }
-        Ok((!damage.lost.is_empty() || compacted.is_err() || damage.offsets.end < point).then_some(damage))
+        Ok((!damage.lost.is_empty() || !damage.restored.is_empty() || compacted.is_err() || damage.offsets.end < point).then_some(damage))
     }
 
     /// Repairs a log, and returns the files that hold its original bytes. The offsets of lost records are not reused.
@@ -221,11 +264,14 @@ impl<F: Fs> Directory<F> {
         sync_dir(&self.fs, "").await
     }
 
-    /// Removes the corrupt batches of a partition, and marks the log as one with gaps, like a compacted log.
+    /// Removes or replaces the corrupt batches of a partition. If any are lost, it marks the log as one with gaps, like a compacted log.
     async fn close_gaps(&self, damage: &Damage) -> io::Result<Vec<String>> {
         let (fs, folder, Range { start, end }) = (&self.fs, &*damage.folder, damage.offsets.clone());
-        let before = read_compacted(fs, folder).await.ok().flatten().unwrap_or_default();
-        save_compacted(fs, folder, Compacted { gaps_below: end.max(before.gaps_below), ..before }).await?;
+        let compacted = read_compacted(fs, folder).await;
+        if !damage.lost.is_empty() || !matches!(compacted, Ok(None)) {
+            let before = compacted.ok().flatten().unwrap_or_default();
+            save_compacted(fs, folder, Compacted { gaps_below: end.max(before.gaps_below), ..before }).await?;
+        }
         let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
         // Later producer snapshots know of transactions and markers that the log no longer has.
         let changed = dropped.first().into_iter().chain(damage.lost.first().map(|lost| &lost.start)).min();
@@ -237,15 +283,20 @@ impl<F: Fs> Directory<F> {
         }
         let mut kept = Vec::new();
         for (offsets, epoch) in &damage.segments {
-            let mut batches = self.intact(folder, offsets.clone(), *epoch).await?;
-            batches.retain(|batch| !dropped.contains(&batch.header().base_offset));
-            let new = self.stage(folder, &batches).await?;
-            kept.push(set_aside(fs, folder, offsets.start).await?);
+            let mut segment = self.salvage(folder, offsets.clone(), *epoch).await?;
+            damage.found.fill(offsets.start, &mut segment);
+            let batches = segment.batches.iter().map(|(_, batch)| batch).filter(|batch| !dropped.contains(&batch.header().base_offset));
+            // A copy, so that the log has the segment at every step.
+            let original = read_at_most(fs, &Kind::Log.path(folder, offsets.start), SEGMENT_BYTES_MAX).await?.unwrap_or_default();
+            let (copy, aside) = (self.stage(folder, &[original]).await?, prepare_aside(fs, folder, offsets.start).await?);
+            fs.rename(&copy, &aside).await?;
+            kept.push(aside);
+            let new = self.stage(folder, &pieces_of(batches)).await?;
             fs.rename(&new, &Kind::Log.path(folder, offsets.start)).await?;
         }
         if damage.lost.last().is_some_and(|lost| lost.end == end) {
             let last = end.plus(-1);
-            let new = self.stage(folder, &[empty_batch(last, damage.epoch)]).await?;
+            let new = self.stage(folder, &pieces_of([&empty_batch(last, damage.epoch)])).await?;
             fs.rename(&new, &Kind::Log.path(folder, last)).await?;
         }
         let present = self.inventory(folder).await?.logs;
@@ -258,10 +309,6 @@ impl<F: Fs> Directory<F> {
         Ok(kept)
     }
 
-    async fn intact(&self, folder: &str, offsets: Range<Offset>, epoch: LeaderEpoch) -> io::Result<Vec<Batch>> {
-        Ok(self.salvage(folder, offsets, epoch).await?.batches.into_iter().map(|(_, batch)| batch).collect())
-    }
-
     async fn salvage(&self, folder: &str, offsets: Range<Offset>, epoch: LeaderEpoch) -> io::Result<Salvaged> {
         let (fs, base) = (&self.fs, offsets.start);
         let stored = read_at_most(fs, &Kind::Log.path(folder, base), SEGMENT_BYTES_MAX).await?.unwrap_or_default();
@@ -269,12 +316,11 @@ impl<F: Fs> Directory<F> {
         salvage(&bytes, offsets, epoch, Layout::open(fs, folder, base).await?).await
     }
 
-    /// Writes batches to a durable temporary file and returns its path.
-    async fn stage(&self, folder: &str, batches: &[Batch]) -> io::Result<String> {
+    /// Writes a durable temporary file and returns its path.
+    async fn stage(&self, folder: &str, pieces: &[Bytes]) -> io::Result<String> {
         let path = format!("{folder}/repaired.tmp");
-        let pieces: Vec<Bytes> = batches.iter().flat_map(Batch::pieces).cloned().collect();
         let file = self.fs.open(&path, Open::Empty).await?;
-        file.write_at(0, &pieces).await?;
+        file.write_at(0, pieces).await?;
         sync_file(&file).await.map(|()| path)
     }
 
@@ -307,6 +353,10 @@ impl Damage {
             self.offsets.end = offset;
         }
     }
+}
+
+fn pieces_of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Vec<Bytes> {
+    batches.into_iter().flat_map(Batch::pieces).cloned().collect()
 }
 
 /// A batch without records. At the end of a gap, it lets followers and consumers reach the end of the log.

@@ -2,9 +2,13 @@
 
 use super::{ELECTION_FILE, Oracle};
 use klamm::store::MetaProperties;
+use klamm_core::broker::View;
 use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::controller::directory;
 use klamm_core::id::Offset;
 use klamm_core::log::checkpoint::RECOVERY_FLOOR_FILE;
+use klamm_core::log::replaced;
+use klamm_core::store::op::StoreOp;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -51,13 +55,52 @@ pub(crate) fn unexplained(probes: &BTreeMap<&str, u64>, faults: &BTreeMap<&str, 
 
 impl Oracle {
     pub(crate) fn on_corrupted(&mut self, node: u32, corruption: Corruption) {
+        self.first_corrupted.get_or_insert(node);
         self.seen(node).corruptions.push(corruption);
+    }
+
+    /// A second node is corrupted only in the same partitions as the first. A majority of the voters must keep their metadata logs.
+    pub(crate) fn may_corrupt(&self, node: u32, folder: &str) -> bool {
+        let is_shared = |first| folder != METADATA_FOLDER && self.is_corrupt(first, folder, Offset::ZERO..Offset(i64::MAX));
+        self.first_corrupted.is_none_or(|first| first == node || is_shared(first))
+    }
+
+    /// A replica that the controller has written off is emptied, or deletes replaced segments. The leader may be corrupt where those are intact, so they
+    /// must stay until the new log has their committed offsets.
+    pub(super) fn see_replacement(&mut self, node: u32, view: View<'_>, op: &StoreOp) {
+        if let StoreOp::Restart { log, .. } = op
+            && let Some(id) = view.by_log(*log).map(|partition| partition.id)
+            && self.newest.1.partition(id).is_some_and(|decided| decided.directory(view.id()) == Some(directory::LOST))
+        {
+            let (committed, seen) = (self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high), self.seen(node));
+            let held = seen.replicas.get(&id).map_or(Offset::ZERO, |replica| replica.durable);
+            seen.replacing.entry(id).or_insert(held.min(committed));
+        } else if let StoreOp::Remove { name, .. } = op
+            && let Some((folder, below)) = replaced::parse(name)
+            && let Some((id, log)) = view.partitions().filter(|it| it.folder() == folder).find_map(|it| Some((it.id, it.open_log()?)))
+            && let Some(needed) = self.seen(node).replacing.get(&id).copied()
+        {
+            if log.durable() >= needed || self.may_lose(view.image(), id) {
+                self.seen(node).replacing.remove(&id);
+            } else if log.durable() < below {
+                let what =
+                    format!("{folder}: the old log had offsets up to {needed}, and is deleted when the new one ends at {}", log.durable());
+                self.judge(node, Err(what));
+            }
+        }
     }
 
     /// Whether corruption was injected at one of these offsets.
     pub(super) fn is_corrupt(&self, node: u32, folder: &str, offsets: Range<Offset>) -> bool {
         let mut all = self.nodes.get(&node).into_iter().flat_map(|seen| &seen.corruptions);
         all.any(|it| it.folder == folder && it.offsets.start < offsets.end && offsets.start < it.offsets.end)
+    }
+
+    /// A full disk has no room for both the old and the new log.
+    pub(super) fn see_replacement_on_full_disk(&mut self, node: u32, view: View<'_>, text: &str) {
+        if let Some((folder, _)) = text.split_once(": deleting its replaced segments early") {
+            view.partitions().filter(|it| it.folder() == folder).for_each(|it| _ = self.seen(node).replacing.remove(&it.id));
+        }
     }
 
     /// A log that cannot be read counts as corrupt too.

@@ -3,7 +3,7 @@
 use super::Oracle;
 use crate::model::reference::records_of;
 use klamm_core::broker::View;
-use klamm_core::id::{LeaderEpoch, Offset};
+use klamm_core::id::{LeaderEpoch, Offset, ProducerEpoch};
 use klamm_core::partition::{Partition, PartitionId, TRANSACTIONS_TOPIC};
 use klamm_core::wire::api::write_txn_markers::WriteTxnMarkersRequest;
 use klamm_core::wire::batch::Batch;
@@ -18,6 +18,9 @@ pub(super) struct Decision {
     partition: PartitionId,
     epoch: LeaderEpoch,
     offset: Offset,
+    /// What its markers say. If a full disk refuses the record, the coordinator reloads, and may resend those of the previous transaction.
+    producer_epoch: ProducerEpoch,
+    is_commit: bool,
 }
 
 impl Decision {
@@ -34,7 +37,13 @@ impl Oracle {
             if let Ok((_, Some(state))) = transaction::decode(&record.payload)
                 && PREPARE_STATES.contains(&state.transaction_status)
             {
-                let decision = Decision { partition: partition.id, epoch: leader.epoch, offset: record.offset };
+                let decision = Decision {
+                    partition: partition.id,
+                    epoch: leader.epoch,
+                    offset: record.offset,
+                    producer_epoch: state.producer_epoch,
+                    is_commit: state.transaction_status == PREPARE_STATES[0],
+                };
                 self.seen(node).decisions.insert(state.producer_id, decision);
             }
         }
@@ -42,8 +51,9 @@ impl Oracle {
 
     /// Only the first markers after a decision are checked, since it stays committed.
     pub(super) fn see_markers(&mut self, node: u32, view: View<'_>, request: &WriteTxnMarkersRequest) {
-        for producer in request.markers.iter().map(|marker| marker.producer_id) {
-            let decision = self.seen(node).decisions.remove(&producer);
+        for marker in &request.markers {
+            let (producer, content) = (marker.producer_id, (marker.producer_epoch, marker.transaction_result));
+            let decision = self.seen(node).decisions.remove(&producer).filter(|it| (it.producer_epoch, it.is_commit) == content);
             if decision.is_some_and(|it| view.partition(it.partition).is_some_and(|partition| it.is_uncommitted(partition))) {
                 self.judge(node, Err(format!("sent the markers of producer {} before their decision was committed", producer.0)));
             }

@@ -134,6 +134,8 @@ struct Seen {
     last_saves: handover::LastSaves,
     has_exited: bool,
     corruptions: Vec<corruption::Corruption>,
+    /// The logs that are re-replicated after corruption, each with the end of the committed records that it had.
+    replacing: SortedMap<PartitionId, Offset>,
 }
 
 /// Sees everything.
@@ -155,6 +157,9 @@ pub struct Oracle {
     producer_ids: producer_ids::ProducerIds,
     /// No fault destroys producer snapshots, which are the only record of the producers of deleted batches.
     keeps_producers: bool,
+    /// The offsets below which a producer can no longer retry a batch.
+    retries_from: SortedMap<(PartitionId, ProducerId), Offset>,
+    first_corrupted: Option<u32>,
     access: access::Access,
     stores: store::Stores,
     coordinators: Option<Box<coordinators::Coordinators>>,
@@ -190,6 +195,8 @@ impl Oracle {
             lost_disks: SortedMap::new(),
             producer_ids: producer_ids::ProducerIds::new(),
             keeps_producers: false,
+            retries_from: SortedMap::new(),
+            first_corrupted: None,
             access: access::Access::default(),
             stores: store::Stores::default(),
             coordinators: None,
@@ -324,12 +331,14 @@ impl Oracle {
             Effect::Close { conn, .. } => self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn)),
             Effect::Note { text, .. } => {
                 self.see_note(node, text);
+                self.see_replacement_on_full_disk(node, view, text);
                 self.see_kept_log(node, view, text);
             }
             Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
             Effect::Reply { body: Response::Fetch(fetch), .. } => {
                 clients::fetched(view, fetch).for_each(|verdict| self.judge(node, verdict));
             }
+            Effect::Reply { body: Response::FetchSnapshot(response), .. } => self.see_producers_sent(view, response),
             Effect::Reply { body: Response::DeleteRecords(response), .. } => self.on_records_deleted(node, view, response),
             Effect::Call { body: Request::BrokerRegistration(asked), .. } => {
                 let verdict = claims::registers(asked.previous_broker_epoch, self.seen(node).died);
@@ -352,11 +361,13 @@ impl Oracle {
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all operations, those that change what a log holds")]
     fn store(&mut self, node: u32, view: View<'_>, ticket: Ticket, op: &StoreOp) {
         self.stores.on_issued(node, ticket, op);
+        self.see_replacement(node, view, op);
         let seen = self.seen(node);
         match op {
             StoreOp::Create { log, .. } => {
                 if let Some(partition) = view.by_log(*log) {
                     seen.stopped.remove(&partition.id);
+                    seen.replacing.remove(&partition.id);
                     seen.logs.insert(*log, partition.id);
                     seen.creations.extend(stale_logs::Creation::of(view, partition).map(|it| (ticket, it)));
                     seen.replicas.insert(partition.id, Replica::default());

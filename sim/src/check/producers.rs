@@ -1,12 +1,14 @@
 //! A new leader knows the last batch of every recent producer, even if its own log never had that batch. Otherwise it would append a retry again.
 
 use super::Oracle;
+use klamm_core::broker::View;
 use klamm_core::collections::SortedMap;
 use klamm_core::invariant::Verdict;
 use klamm_core::log::Log;
 use klamm_core::log::producers::Producer;
 use klamm_core::partition::{Owner, Partition};
 use klamm_core::time::Timestamp;
+use klamm_core::wire::api::fetch_snapshot::FetchSnapshotResponse;
 use klamm_core::wire::batch::BatchHeader;
 
 /// Half of `producer.id.expiration.ms`, which leaves room for any difference between the nodes' clocks.
@@ -16,6 +18,17 @@ impl Oracle {
     /// A Kafka leader does not send its producer state to an empty replica.
     pub(crate) fn allow_forgotten_producers(&mut self) {
         self.keeps_producers = false;
+    }
+
+    /// A leader sends its producer state to an empty replica. A producer with a new epoch, or five batches after the deleted ones, has had its responses
+    /// to those, even if the later batches are never committed.
+    pub(super) fn see_producers_sent(&mut self, view: View<'_>, response: &FetchSnapshotResponse) {
+        let is_sent = |partition: &&Partition| response.topics.iter().any(|topic| *topic.name == *partition.topic);
+        for (id, log) in view.partitions().filter(is_sent).filter_map(|it| Some((it.id, &it.leader()?.log))) {
+            let has_moved_on = |producer: &Producer| producer.batches.front().is_some_and(|oldest| oldest.last_offset >= log.start());
+            let producers = log.producers().ids().filter(|producer| log.producers().get(*producer).is_some_and(has_moved_on));
+            self.retries_from.extend(producers.map(|producer| ((id, producer), log.start())));
+        }
     }
 
     pub(super) fn see_producers(&self, partition: &Partition, log: &Log, wall: Timestamp) -> Verdict {
@@ -29,7 +42,9 @@ impl Oracle {
             let kept = truth.content.range(log.start()..).filter_map(|(_, held)| held.batch.as_ref());
             kept.for_each(|batch| _ = last.remove(&batch.header().producer_id));
         }
-        let mut recent = last.values().filter(|it| !it.is_control() && wall.0 - it.max_timestamp.0 < RECENT_MS);
+        let can_be_retried =
+            |it: &BatchHeader| self.retries_from.get(&(partition.id, it.producer_id)).is_none_or(|from| *from <= it.base_offset);
+        let mut recent = last.values().filter(|it| !it.is_control() && wall.0 - it.max_timestamp.0 < RECENT_MS && can_be_retried(it));
         let is_known = |batch: &BatchHeader| {
             let has_batch = |producer: &Producer| producer.batches.back().is_some_and(|last| last.last_offset >= batch.last_offset());
             log.producers().get(batch.producer_id).is_some_and(|producer| has_batch(producer) || producer.epoch > batch.producer_epoch)

@@ -194,6 +194,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::SpoiltProducersNone | M::SpoiltEpochsNone | M::FileChecksumIgnored => Profile::Spoilt,
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
         M::CorruptionTakenForTorn | M::RecoveringVoterVotes => Profile::Rot,
+        M::RecentCorruptionTruncated | M::ReplacedNotKept | M::ReplacedDeletedEarly => Profile::Rot,
         M::AbortIndexTrusted => Profile::Spoilt,
         M::ProduceTimeoutLate => Profile::Timeouts,
         M::DemotionBelowMin | M::FetcherAwaitsStall | M::UnwrittenCountsAsLag => Profile::Stalls,

@@ -262,6 +262,11 @@ pub enum Spoilt {
 }
 
 impl Fault {
+    /// Whether a `Rot` with this `pick` also corrupts batches that were synced in the last second. A power loss follows.
+    pub(crate) fn hits_recent_batches(pick: u64) -> bool {
+        pick >> 48 & 3 == 0
+    }
+
     /// Its name in tables.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -430,14 +435,13 @@ pub(super) fn with_full_second_disks(mut faults: Vec<(u64, Fault)>, rng: &mut Rn
     faults
 }
 
-/// In half of the clusters the disk of one of `nodes` rots. Where a power loss takes what was acknowledged, or a read that fails has another node give up
-/// its copy, the bad one might be the last: the atlas does not allow both.
+/// In half of the clusters the disk of one of `nodes` rots, and in half of those a second one in the same logs. Not in page-cache mode, where a power
+/// loss could take the intact copy.
 pub(super) fn with_rot(mut faults: Vec<(u64, Fault)>, durability: Durability, nodes: &[u32], rng: &mut Rng) -> Vec<(u64, Fault)> {
     let node = *pick(rng, nodes);
     if durability == Durability::PageCache || rng.random_ratio(1, 2) {
         return faults;
     }
-    faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_)));
     for _ in 0..rng.random_range(1..=4) {
         faults.push((rng.random_range(8 * SECOND..LOAD - 2 * SECOND), Fault::Rot { node, pick: rng.random(), misreads: 0 }));
     }
@@ -448,11 +452,16 @@ pub(super) fn with_rot(mut faults: Vec<(u64, Fault)>, durability: Durability, no
         ));
     }
     // All nodes crash before the scrubber finds the flipped bit, so that recovery meets it first.
-    let flips: Vec<u64> = faults.iter().filter(|(_, fault)| matches!(fault, Fault::Rot { misreads: 0, .. })).map(|(at, _)| *at).collect();
-    for at in flips {
-        if rng.random_ratio(1, 3) {
-            faults.push((at + 1, Fault::KillMany { all: true, power: rng.random(), down: SECOND }));
-        }
+    let flip = |(at, fault): &(u64, Fault)| if let Fault::Rot { pick, misreads: 0, .. } = fault { Some((*at, *pick)) } else { None };
+    let flips: Vec<(u64, u64)> = faults.iter().filter_map(flip).collect();
+    for (at, pick) in &flips {
+        let crashes = rng.random_ratio(1, 3).then(|| rng.random());
+        let crashes = if Fault::hits_recent_batches(*pick) { Some(true) } else { crashes };
+        faults.extend(crashes.map(|power| (at + 2, Fault::KillMany { all: true, power, down: SECOND })));
+    }
+    let second = *pick(rng, nodes);
+    if second != node && rng.random_ratio(3, 4) {
+        faults.extend(flips.iter().map(|(at, _)| (at + 1, Fault::Rot { node: second, pick: rng.random(), misreads: 0 })));
     }
     faults
 }

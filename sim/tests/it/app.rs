@@ -73,7 +73,7 @@ fn who_commits_before_the_work_is_done_skips_some() {
         ships_all(seed, ship_and_commit).unwrap();
     }
     let found = (5..25).find_map(|seed| ships_all(seed, commit_and_ship).err());
-    assert!(found.is_some_and(|what| what.contains("the application has not finished")));
+    assert!(found.as_ref().is_some_and(|what| what.contains("the application has not finished")), "{found:?}");
 }
 
 /// Ships the orders of a share group. If it `accepts_first`, a crash loses those that it has not shipped yet.

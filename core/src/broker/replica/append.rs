@@ -237,6 +237,7 @@ impl ReplicaManager {
     /// Gives a follower its leader's high watermark. Returns whether its own advanced.
     pub(crate) fn follow_high_watermark(&mut self, id: PartitionId, high: Offset) -> bool {
         let Some(follower) = self.table.follower_mut(id) else { return false };
+        self.replacements.on_leader_high_watermark(id, high);
         let has_advanced = follower.told_high(high);
         if has_advanced {
             self.events.extend(follower.fetches.iter().copied().map(ReplicaEvent::FetchWoken));

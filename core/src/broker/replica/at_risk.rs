@@ -17,7 +17,7 @@ pub(crate) fn is_metadata_current(cx: &Context, image: &Image) -> bool {
 }
 
 /// A member of the ISR has all committed records, and truncates none of them.
-fn is_in_sync(cx: &Context, image: &Image, id: PartitionId) -> bool {
+pub(super) fn is_in_sync(cx: &Context, image: &Image, id: PartitionId) -> bool {
     image.partition(id).is_some_and(|state| state.isr.contains(&cx.me())) && is_metadata_current(cx, image)
 }
 

@@ -4,8 +4,9 @@
 //!   corrupt batch found ──► reported as lost (`assignments.rs`) ──► written off by the controller ──► emptied ──► follows the leader
 //! ```
 //!
-//! A corrupt log may be the best copy left, so it is deleted only once the leader has shown that its own log is open, by answering `ListOffsets`.
-//! An earlier fetch is no proof: that broker may have lost its disk since.
+//! A corrupt log may be the best copy left, so it is emptied only once the leader has shown that its own log is open, by answering `ListOffsets`.
+//! An earlier fetch is no proof: that broker may have lost its disk since. The leader's log may be corrupt elsewhere, so the old segments stay on disk
+//! until they are replicated again (`replaced.rs`).
 
 use super::events::{MetadataLogEvent, ReplicaEvent};
 use super::log_state::LogState;

@@ -123,6 +123,7 @@ impl ReplicaManager {
     pub(super) fn remove_replica(&mut self, id: PartitionId) -> Option<Partition> {
         self.states.0.remove(&id);
         self.restarts.remove(id);
+        self.replacements.remove(id);
         self.newer_leaders.remove(&id);
         self.sequence_gaps.remove(id);
         self.table.remove(id)
@@ -182,6 +183,7 @@ impl ReplicaManager {
         let (dir, must_wait) = (partition.dir, self.may_start_above(partition, at));
         let next = LogState::Replacing { leader: fetches_from(partition), awaits_checkpoint: must_wait.then_some(at) };
         self.suspend(cx, id, next, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        self.track_replaced_segments(cx, id);
         self.table.get_mut(id).expect("found above").high = at;
         if must_wait {
             probe!("a log restarts below its checkpointed start offset");

@@ -26,6 +26,7 @@ mod producer_limits;
 mod provision;
 mod quotas;
 mod remote;
+mod replaced;
 mod restart;
 mod roles;
 mod sequence_gaps;
@@ -123,6 +124,7 @@ enum Timer {
     RetryAssignments,
     OfferLeadership(PartitionId),
     ProbeLeader(PartitionId),
+    DeleteReplaced,
     ResumeMoves,
     PendingMoves,
 }
@@ -134,6 +136,7 @@ impl TimerKind for Timer {
             Self::RetryAssignments => "directory assignment retry",
             Self::OfferLeadership(_) => "leadership handover of a corrupt replica",
             Self::ProbeLeader(_) => "replacement of a corrupt log",
+            Self::DeleteReplaced => "deletion of replaced segments",
             Self::ResumeMoves | Self::PendingMoves => "moves between log directories",
         }
     }
@@ -153,6 +156,7 @@ pub(crate) struct ReplicaManager {
     table: ReplicaTable,
     states: log_state::LogStates,
     restarts: restart::Restarts,
+    replacements: replaced::Replacements,
     epoch_saves: epoch_saves::EpochSaves,
     provisioning: provision::Provisioning,
     not_found: lost_logs::NotFound,
@@ -185,6 +189,7 @@ impl ReplicaManager {
             table: ReplicaTable::default(),
             states: log_state::LogStates::default(),
             restarts: restart::Restarts::default(),
+            replacements: replaced::Replacements::default(),
             epoch_saves: epoch_saves::EpochSaves::default(),
             provisioning: provision::Provisioning::default(),
             not_found: lost_logs::NotFound::default(),
@@ -311,6 +316,7 @@ impl ReplicaManager {
             Some(Timer::RetryAssignments) => self.send_assignments(cx, image),
             Some(Timer::OfferLeadership(id)) => self.offer_leadership_again(cx, image, id),
             Some(Timer::ProbeLeader(id)) => self.replace_lost_replica(cx, image, id),
+            Some(Timer::DeleteReplaced) => self.delete_replaced_segments(cx, image),
             Some(Timer::ResumeMoves) => self.resume_moves(cx, image),
             Some(Timer::PendingMoves) => self.on_pending_moves_timer(cx, image),
             None => {

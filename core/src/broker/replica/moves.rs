@@ -337,6 +337,10 @@ impl ReplicaManager {
         if cx.phase() == Phase::Stopping || future.written() < future.end() || (self.is_compacting(id) && !mutant!(MoveWhileCompacting)) {
             return;
         }
+        // The switch would delete the replaced segments with the current log.
+        if self.replacements.contains(id) {
+            return self.pause_moves(cx);
+        }
         if future.end() < attempt.catch_up.goal.min(current.written()) {
             let is_throttled = self.moves.reading.len() >= READS_MAX || self.quotas.is_move_quota_exceeded(cx.now());
             if (is_throttled && !attempt.catch_up.pauses_appends) || self.storage.is_full(attempt.to) {
@@ -366,7 +370,7 @@ impl ReplicaManager {
         }
         // A full or stalled disk or an absent controller could make the pause arbitrarily long, and a coordinator cannot wait.
         let is_coordinator = partition.owner == Owner::Groups && partition.leader().is_some();
-        let is_blocked = self.storage.is_full(attempt.to) || cx.disks().verdict(attempt.to).is_stalled;
+        let is_blocked = self.storage.is_full(attempt.to) || cx.disks().verdict(attempt.to).is_stalled || self.replacements.contains(id);
         catch_up.pauses_appends &= !is_blocked && self.dir_to_report(cx, image, id).is_none() && !is_coordinator;
         self.moves.active.get_mut(&id).expect("found above").catch_up = catch_up;
     }

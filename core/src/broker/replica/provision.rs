@@ -190,6 +190,9 @@ impl ReplicaManager {
 
     fn adopt_log(&mut self, cx: &mut Context, image: &Image, spec: &ReplicaSpec, dir: DirId, found: FoundLog) {
         self.add_replica(spec, dir, found.log);
+        if self.storage.has_replaced_segments(found.log) {
+            self.track_replaced_segments(cx, spec.id);
+        }
         match found.state {
             Ok(recovered) => {
                 self.on_opened(cx, image, spec.id, recovered);

@@ -9,7 +9,8 @@ use crate::id::Uuid;
 use crate::store::op::StoreOp;
 use bytes::Bytes;
 
-/// The file with the id and path of each log directory, in the directory of the metadata log. The store reports a corrupt or lost one as empty.
+/// The file with the id and path of each log directory, in the directory of the metadata log. In place of a corrupt or lost one, the store
+/// reports the checksums that it may have had, in hexadecimal.
 pub const DIR_IDS_FILE: &str = "directory-ids";
 /// The last line of the file, from the loss of a directory until the logs that were lost with it are recorded.
 const LOST_LINE: &str = "lost\n";
@@ -33,7 +34,8 @@ pub(super) fn has_lost_dir(dirs: &[LogDir], files: &SmallFiles) -> bool {
     // Without both files, the directory of the metadata log is new itself.
     let Some(file) = files.get(DIR_IDS_FILE) else { return dirs.len() > 1 && !files.contains_key(EPOCH_FILE) };
     let is_present = |line: &str| dirs.iter().any(|dir| line.starts_with(&dir.id.to_string()));
-    file.is_empty() || !String::from_utf8_lossy(file).lines().all(is_present)
+    let had_these_dirs = *file == format!("{:08x}", crc32c::crc32c(&encode(dirs)));
+    !had_these_dirs && (file.is_empty() || !String::from_utf8_lossy(file).lines().all(is_present))
 }
 
 impl LogManager {
@@ -83,6 +85,14 @@ mod tests {
         assert!(is_lost(&all, DIR_IDS_FILE, LOST_LINE.into()) && has_lost_dir(&all, &SmallFiles::new()));
         assert!(is_lost(&all, DIR_IDS_FILE, Bytes::new()), "a corrupt file cannot show that none was lost");
         assert!(!is_lost(&all, DIR_IDS_FILE, encode(&all[..2])) && !is_lost(&all, EPOCH_FILE, Bytes::new()));
+    }
+
+    #[test]
+    fn the_checksum_of_a_corrupt_file_can_show_that_no_directory_was_lost() {
+        let is_lost = |now, checksums: String| has_lost_dir(&dirs(now), &[(DIR_IDS_FILE.to_owned(), checksums.into())].into());
+        let checksum = format!("{:08x}", crc32c::crc32c(&encode(&dirs([1, 2, 3]))));
+        assert!(!is_lost([1, 2, 3], checksum.clone()));
+        assert!(is_lost([1, 9, 3], checksum.clone()) && is_lost([1, 2, 3], format!("{checksum} 0badf00d")));
     }
 
     #[test]

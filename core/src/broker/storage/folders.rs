@@ -2,10 +2,10 @@
 
 use super::{LogManager, Operation};
 use crate::broker::context::Context;
-use crate::collections::SortedMap;
+use crate::collections::{SortedMap, SortedSet};
 use crate::id::{DirId, LogId, Offset, Uuid};
 use crate::log::aborted::index_path;
-use crate::log::{FoundLog, Log};
+use crate::log::{FoundDir, FoundLog, Log, replaced};
 use crate::store::op::StoreOp;
 use crate::time::Timestamp;
 
@@ -15,13 +15,28 @@ pub(super) struct Folders {
     unclaimed: SortedMap<String, Vec<(DirId, FoundLog)>>,
     /// File times of recovered segments whose records have no timestamps, by base offset.
     write_times: SortedMap<LogId, Vec<(Offset, Timestamp)>>,
+    /// The recovered logs that have replaced segments.
+    with_replaced: SortedSet<LogId>,
     /// Names that a new log cannot use yet, with the number of deletions and file updates that hold each.
     held: SortedMap<String, u32>,
     /// Logs that belong to no topic and were left in place.
     strays: SortedMap<String, DirId>,
 }
 
+impl Folders {
+    pub(super) fn recovered(dirs: &[FoundDir]) -> Self {
+        let has_replaced = |dir: &FoundDir, log: &FoundLog| dir.saved.contains_key(&replaced::path(&log.name, replaced::ALL));
+        let with_replaced = dirs.iter().flat_map(|dir| dir.logs.iter().filter(|log| has_replaced(dir, log))).map(|log| log.log);
+        Self { with_replaced: with_replaced.collect(), ..Self::default() }
+    }
+}
+
 impl LogManager {
+    /// Whether a recovered log had replaced segments at startup.
+    pub(crate) fn has_replaced_segments(&self, log: LogId) -> bool {
+        self.folders.with_replaced.contains(&log)
+    }
+
     pub(crate) fn add_unclaimed(&mut self, dir: DirId, found: FoundLog) {
         self.folders.unclaimed.entry(found.name.clone()).or_default().push((dir, found));
     }

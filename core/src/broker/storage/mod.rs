@@ -100,7 +100,7 @@ impl LogManager {
         }
         let mut storage = Self {
             dirs,
-            folders: folders::Folders::default(),
+            folders: folders::Folders::recovered(&recovered.dirs),
             stale: files.get(STALE_LOGS_FILE).map(|bytes| StaleLogs::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default(),
             catch_up: catch_up::CatchUpFile::default(),
             outdated_checkpoints: SortedSet::new(),

@@ -85,6 +85,10 @@ impl Bounds {
         lock(&self.state).bounds.clone()
     }
 
+    pub(crate) fn has_corrupt_record(&self) -> bool {
+        !lock(&self.state).corrupt.is_empty()
+    }
+
     /// Whether the log's record may be one of the corrupt ones.
     pub(crate) fn may_be_lost(&self, folder: &str) -> bool {
         let state = lock(&self.state);

@@ -84,6 +84,11 @@ impl Checksums {
         own.map(|name| format!("{path}{}", &name[name_of(path).len()..])).collect()
     }
 
+    /// The same checksums in hexadecimal, separated by spaces.
+    pub(crate) fn digits_of(&self, path: &str) -> String {
+        self.of(path).iter().filter_map(|own| own[path.len()..].split('.').nth(1)).collect::<Vec<_>>().join(" ")
+    }
+
     pub(crate) fn compare(&self, path: &str, content: &[u8]) -> Verdict {
         match self.of(path) {
             all if all.is_empty() => Verdict::Unchecked,

@@ -35,13 +35,18 @@ pub(crate) async fn unlink(fs: &AnyFs, folder: &str, bases: &[Offset]) -> io::Re
 
 /// Renames a segment to an unused name that ends in [`CORRUPT`], removes its indexes, and returns the new path.
 pub(crate) async fn set_aside(fs: &AnyFs, folder: &str, base: Offset) -> io::Result<String> {
+    let aside = prepare_aside(fs, folder, base).await?;
+    fs.rename(&Kind::Log.path(folder, base), &aside).await.map(|()| aside)
+}
+
+/// The same without the rename.
+pub(crate) async fn prepare_aside(fs: &AnyFs, folder: &str, base: Offset) -> io::Result<String> {
     let taken: BTreeSet<String> = fs.list(folder).await?.into_iter().map(|entry| format!("{folder}/{}", entry.name)).collect();
     let segment = Kind::Log.path(folder, base);
     let aside = (1_u32..).map(|n| format!("{segment}.{n}{CORRUPT}")).find(|path| !taken.contains(path)).expect("some number is free");
     for kind in [Kind::Offsets, Kind::Times, Kind::Layout] {
         remove_if_there(fs, &kind.path(folder, base)).await?;
     }
-    fs.rename(&segment, &aside).await?;
     Ok(aside)
 }
 

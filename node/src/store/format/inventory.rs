@@ -2,6 +2,7 @@
 
 use super::checksum::{self, Checksums};
 use super::names::{COMPACTED_FILE, EPOCHS_FILE, Kind, RESTART, SWAP, offset_of};
+use super::replaced::ReplacedSegment;
 use crate::sys::fs::Entry;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::Offset;
@@ -27,6 +28,7 @@ pub(crate) struct Inventory {
     pub(crate) has_epochs_file: bool,
     /// The checksums of its small files.
     pub(crate) checksums: Checksums,
+    pub(crate) replaced: Vec<ReplacedSegment>,
     /// Left by operations that were interrupted.
     pub(crate) junk: Vec<String>,
 }
@@ -34,11 +36,11 @@ pub(crate) struct Inventory {
 impl Inventory {
     /// Sorts the names of a folder.
     pub(crate) fn of(entries: Vec<Entry>) -> Self {
-        let mut inventory = Self { checksums: Checksums::among(&entries), ..Self::default() };
+        let mut inventory = Self { checksums: Checksums::among(&entries), replaced: ReplacedSegment::among(&entries), ..Self::default() };
         for Entry { name, is_dir, len } in entries {
             inventory.has_compacted_file |= name == COMPACTED_FILE;
             inventory.has_epochs_file |= name == EPOCHS_FILE;
-            if is_dir || checksum::subject(&name).is_some() {
+            if is_dir || checksum::subject(&name).is_some() || ReplacedSegment::parse(&name).is_some() {
                 continue;
             }
             let Some((stem, suffix)) = name.split_once('.') else { continue };

@@ -9,4 +9,5 @@ pub(super) mod io;
 pub(super) mod names;
 pub(super) mod properties;
 pub(super) mod replace;
+pub(super) mod replaced;
 pub(super) mod swap;

@@ -9,6 +9,7 @@ use crate::store::format::deletion::unlink;
 use crate::store::format::io::{remove_if_there, sync_dir};
 use crate::store::format::names::{EPOCHS_FILE, offset_of, parent, snapshot_path};
 use crate::store::format::replace::replace;
+use crate::store::format::replaced;
 use crate::store::queue::SerialQueue;
 use crate::sys::fs::{AnyFs, Open};
 use bytes::Bytes;
@@ -120,6 +121,9 @@ impl Log {
                 saved
             }
             Change::Remove { path } => {
+                if let Some((folder, offset)) = klamm_core::log::replaced::parse(path) {
+                    return outcome(&self.dir, "deleting segments of", folder, replaced::delete(&self.dir.fs, folder, offset).await);
+                }
                 let snapshot = snapshot_at(path);
                 let removed = apply(&self.dir, change).await?;
                 snapshot.zip(self.state().segments_mut()).into_iter().for_each(|(at, segments)| segments.remove_snapshot(at));

@@ -4,7 +4,7 @@ use crate::store::commit::Committer;
 use crate::store::log::Log;
 use crate::store::permits::Activity;
 use crate::store::recovery::{self, restart::restart_at};
-use crate::store::recovery::{How, Loaded};
+use crate::store::recovery::{How, InvalidTail, Loaded};
 use klamm_core::id::Offset;
 use klamm_core::store::op::{Outcome, Stored};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(super) async fn load(log: &Log, how: How) -> Outcome {
     log.cx.files.forget_files(log.id);
     let start = log.state().start();
     let loaded = async {
-        let loaded = recovery::load(&log.dir, &log.folder, how, start, &log.cx.options).await?;
+        let loaded = recovery::load(&log.dir, &log.folder, how, InvalidTail::Truncate, start, &log.cx.options).await?;
         log.dir.advance_bound(&log.folder, loaded.segments.end(), loaded.segments.epoch()).await.map(|()| loaded)
     };
     let Loaded { segments, recovered } = loaded.await.inspect_err(|_| log.state().unload())?;

@@ -2,7 +2,7 @@
 //! result.
 //!
 //! Everything below the recovery point or the durable bound was synced. An invalid batch there is corruption: it is never truncated, and
-//! the log is reported as `Damaged`.
+//! the log is reported as `Damaged`. So is one above them that no torn write explains (`torn.rs`).
 
 mod aborted;
 mod checkpoints;
@@ -13,6 +13,7 @@ pub(super) mod restart;
 pub(super) mod salvage;
 mod segments;
 mod snapshots;
+mod torn;
 mod walk;
 
 pub(crate) use snapshots::STALE_LOGS_FILE;
@@ -84,6 +85,15 @@ impl How {
     }
 }
 
+/// What to do with an invalid batch above the durable bound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InvalidTail {
+    /// The bound is exact, or acknowledgements did not depend on syncs.
+    Truncate,
+    /// Truncate it only if it looks like a torn write.
+    Inspect,
+}
+
 /// A log as it was found.
 pub(crate) struct Loaded {
     /// For the store.
@@ -96,18 +106,32 @@ pub(crate) struct Loaded {
 ///
 /// # Errors
 /// `Damaged`; `Offline` where the directory cannot be worked with; `Full` where the log has no segment, and there is no room for one.
-pub(crate) async fn load(dir: &Dir, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
-    let mut loader = Loader::new(dir, folder, how, options);
+pub(crate) async fn load(
+    dir: &Dir,
+    folder: &str,
+    how: How,
+    tail: InvalidTail,
+    start: Offset,
+    options: &Options,
+) -> Result<Loaded, StoreFault> {
+    let mut loader = Loader::new(dir, folder, how, tail, options);
     match loader.run(start).await {
         // An index may have misled it.
-        Err(StoreFault::Damaged { .. }) if loader.skip == Skip::Done => scan_whole(dir, folder, how.point(), start, options).await,
+        Err(StoreFault::Damaged { .. }) if loader.skip == Skip::Done => scan_whole(dir, folder, how.point(), tail, start, options).await,
         loaded => loaded,
     }
 }
 
 /// As `load` with `How::Scan`, but it relies on no index of the segments that it scans.
-async fn scan_whole(dir: &Dir, folder: &str, point: Offset, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
-    Loader { skip: Skip::Forbidden, ..Loader::new(dir, folder, How::Scan { point }, options) }.run(start).await
+async fn scan_whole(
+    dir: &Dir,
+    folder: &str,
+    point: Offset,
+    tail: InvalidTail,
+    start: Offset,
+    options: &Options,
+) -> Result<Loaded, StoreFault> {
+    Loader { skip: Skip::Forbidden, ..Loader::new(dir, folder, How::Scan { point }, tail, options) }.run(start).await
 }
 
 /// Whether a scan skips the synced part of the last segment.
@@ -122,6 +146,7 @@ struct Loader<'a> {
     dir: &'a Dir,
     folder: &'a str,
     how: How,
+    tail: InvalidTail,
     skip: Skip,
     interval: u64,
     index_run: usize,
@@ -136,13 +161,25 @@ struct Loader<'a> {
 }
 
 impl<'a> Loader<'a> {
-    fn new(dir: &'a Dir, folder: &'a str, how: How, options: &Options) -> Self {
+    fn new(dir: &'a Dir, folder: &'a str, how: How, tail: InvalidTail, options: &Options) -> Self {
         let how = match how {
             How::Scan { .. } if mutant!(TornTailKept) => How::Trust { point: Offset::ZERO },
             how @ (How::Scan { .. } | How::Trust { .. } | How::Truncated) => how,
         };
         let (interval, index_run, skip) = (options.index_interval_bytes, options.index_run, Skip::Allowed);
-        Self { dir, folder, how, skip, interval, index_run, compacted: None, saved_epochs: None, unsynced: Vec::new(), changed: false }
+        Self {
+            dir,
+            folder,
+            how,
+            tail,
+            skip,
+            interval,
+            index_run,
+            compacted: None,
+            saved_epochs: None,
+            unsynced: Vec::new(),
+            changed: false,
+        }
     }
 
     async fn run(&mut self, start: Offset) -> Result<Loaded, StoreFault> {
@@ -344,6 +381,7 @@ impl<'a> Loader<'a> {
             }
             if broken {
                 self.require_bound(inventory, next).await?;
+                self.require_torn(inventory, &walk).await?;
             }
             if next >= synced && !mutant!(PageCacheTrusted) {
                 self.rewrite_unsynced(&mut cursor, &walk, bytes).await?;
@@ -372,12 +410,32 @@ impl<'a> Loader<'a> {
         Ok((walks, replay))
     }
 
-    /// Before a truncation to `end`. If the log's bound is corrupt, what follows may have been synced. A new bound, which covers all intact
-    /// batches, keeps the log corrupt at later starts and lets a repair salvage them.
+    /// Before a truncation to `end`. If the log's bound is corrupt, what follows may have been synced.
     async fn require_bound(&self, inventory: &Inventory, end: Offset) -> Result<(), StoreFault> {
         if !self.dir.bounds.may_be_lost(self.folder) {
             return Ok(());
         }
+        self.extend_bound(inventory, end).await?;
+        Err(damaged(end, format!("the batch there is invalid or missing, and may have been synced: {BOUNDS_FILE} has a corrupt record")))
+    }
+
+    /// Before a truncation to the end of `walk`. The bound of the metadata log is durable before each acknowledgement.
+    async fn require_torn(&self, inventory: &Inventory, walk: &Walk) -> Result<(), StoreFault> {
+        let may_be_acknowledged =
+            self.tail == InvalidTail::Inspect && self.folder != METADATA_FOLDER && !mutant!(RecentCorruptionTruncated);
+        let Some(stop) = walk.stopped.as_ref().filter(|_| may_be_acknowledged) else { return Ok(()) };
+        let Segment { base, bytes: position, .. } = walk.segment;
+        let rest = self.open(Kind::Log, base).await?.read_at(position, (inventory.logs[&base] - position) as usize).await;
+        if !torn::is_corrupt(&rest.map_err(|error| self.offline("reading a segment of", self.folder, &error))?, position, walk.next) {
+            return Ok(());
+        }
+        probe!("recovery found corruption above the durable bound");
+        self.extend_bound(inventory, walk.next).await?;
+        Err(damaged(walk.next, format!("the batch there is complete but invalid, and may have been acknowledged ({})", stop.why)))
+    }
+
+    /// Makes the bound cover the invalid batch at `end` and all intact ones. That keeps the log corrupt at later starts, and lets a repair salvage them.
+    async fn extend_bound(&self, inventory: &Inventory, end: Offset) -> Result<(), StoreFault> {
         let (base, bytes) = inventory.logs.last_key_value().expect("a log has a segment");
         let file = self.open(Kind::Log, *base).await?;
         let found = async {
@@ -387,8 +445,7 @@ impl<'a> Loader<'a> {
         let found = found.await.map_err(|error| self.offline("reading a segment of", self.folder, &error))?;
         let last = found.batches.last().map_or(*base, |(_, batch)| batch.header().next_offset());
         self.dir.bounds.raise(self.folder, last.max(end.plus(1)), LeaderEpoch(-1)).await.map_err(|error| self.dir.bounds_failed(&error))?;
-        self.dir.flush_bounds().await?;
-        Err(damaged(end, format!("the batch there is invalid or missing, and may have been synced: {BOUNDS_FILE} has a corrupt record")))
+        self.dir.flush_bounds().await
     }
 
     /// Writes the valid batches above the synced offset again, and the file's length. After a failed sync the page cache has changes that the disk

@@ -1,6 +1,6 @@
 //! At a start, checks the files that have no checksum against the durable bounds: folders, topic ids, log start offsets, indexes and leader epochs.
 
-use super::{How, Loaded};
+use super::{How, InvalidTail, Loaded};
 use crate::store::directory::Dir;
 use crate::store::format::bound::Bound;
 use crate::store::format::io::{read_text, remove_if_there};
@@ -59,8 +59,15 @@ pub(crate) fn starts_file(bounds: SortedMap<String, Bound>) -> Bytes {
 }
 
 /// Recovers a log. If the result contradicts the bound in a way that a corrupt index or epoch checkpoint explains, derives those from the batches.
-pub(crate) async fn load(dir: &Dir, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
-    let loaded = super::load(dir, folder, how, start, options).await;
+pub(crate) async fn load(
+    dir: &Dir,
+    folder: &str,
+    how: How,
+    tail: InvalidTail,
+    start: Offset,
+    options: &Options,
+) -> Result<Loaded, StoreFault> {
+    let loaded = super::load(dir, folder, how, tail, start, options).await;
     let Some(bound) = dir.bounds.get(folder) else { return loaded };
     let point = how.point();
     let is_trusted = matches!(how, How::Trust { .. });
@@ -74,7 +81,7 @@ pub(crate) async fn load(dir: &Dir, folder: &str, how: How, start: Offset, optio
         Err(StoreFault::Damaged { .. }) if is_trusted => {}
         Ok(_) | Err(_) => return loaded,
     }
-    super::scan_whole(dir, folder, point, start, options).await
+    super::scan_whole(dir, folder, point, tail, start, options).await
 }
 
 fn has_wrong_epoch(log: &Recovered, bound: &Bound) -> bool {

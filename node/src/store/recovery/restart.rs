@@ -4,7 +4,8 @@
 //!   rename the first segment to AT.anew (commit point) ─► delete the rest ─► create an empty segment at AT ─► delete AT.anew
 //! ```
 //!
-//! Each arrow is a directory sync. If recovery finds AT.anew, it completes the remaining steps.
+//! Each arrow is a directory sync. If recovery finds AT.anew, it completes the remaining steps. Segments above AT are renamed instead of deleted
+//! (`format::replaced`), and AT.anew is then a new file.
 
 use crate::store::directory::Dir;
 use crate::store::format::bound::Bound;
@@ -12,13 +13,17 @@ use crate::store::format::deletion::{log_deletion, set_aside, unlink};
 use crate::store::format::inventory::Inventory;
 use crate::store::format::io::{remove_if_there, sync_dir, sync_file};
 use crate::store::format::names::{EPOCHS_FILE, Kind, RESTART, snapshot_path};
+use crate::store::format::replaced;
 use crate::store::format::swap::{Compacted, read_compacted, save_compacted};
 use crate::sys::fs::Open;
+use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::Offset;
 use klamm_core::log::checkpoint::RECOVERY_FLOOR_FILE;
-use klamm_core::probe;
+use klamm_core::log::replaced::ALL;
 use klamm_core::store::StoreFault;
+use klamm_core::{mutant, probe};
 use std::io;
+use std::ops::Range;
 
 /// Removes the files of a log, and creates an empty segment at `at`.
 pub(crate) async fn restart_at(dir: &Dir, folder: &str, at: Offset) -> Result<(), StoreFault> {
@@ -29,12 +34,15 @@ pub(crate) async fn restart_at(dir: &Dir, folder: &str, at: Offset) -> Result<()
     // A corrupt metadata log is dropped before a leader is known to have a good copy, so its bytes are kept.
     let keeps_segments = entries.iter().any(|entry| RECOVERY_FLOOR_FILE == format!("{folder}/{}", entry.name));
     let mut inventory = Inventory::of(entries);
-    if keeps_segments && inventory.restart.is_none() {
+    let replaced =
+        if folder == METADATA_FOLDER || mutant!(ReplacedNotKept) { Vec::new() } else { segments_above(dir, folder, &inventory, at) };
+    if (keeps_segments || !replaced.is_empty()) && inventory.restart.is_none() {
         fs.open(&mark(at), Open::New).await.map_err(|error| dir.fault("emptying", folder, &error))?;
         inventory.restart = Some(at);
     }
     let bases: Vec<Offset> = inventory.logs.keys().copied().collect();
-    let deleted = inventory.logs.iter().filter(|(_, bytes)| !keeps_segments && **bytes > 0).map(|(base, _)| *base);
+    let is_deleted = |base: Offset| !keeps_segments && replaced.first().is_none_or(|first| base < first.start);
+    let deleted = inventory.logs.iter().filter(|(base, bytes)| is_deleted(**base) && **bytes > 0).map(|(base, _)| *base);
     log_deletion(folder, deleted, format_args!("the log is re-replicated from offset {at}"));
     let first = inventory.restart.map(mark).or_else(|| Some(Kind::Log.path(folder, *bases.first()?)));
     if let Some(first) = first.filter(|first| *first != mark(at)) {
@@ -45,6 +53,10 @@ pub(crate) async fn restart_at(dir: &Dir, folder: &str, at: Offset) -> Result<()
     for (base, _) in inventory.logs.iter().filter(|(_, bytes)| keeps_segments && **bytes > 0) {
         probe!("a segment of a corrupt metadata log is kept");
         set_aside(fs, folder, *base).await.map_err(|error| dir.fault("emptying", folder, &error))?;
+    }
+    if !replaced.is_empty() {
+        probe!("the segments of a restarted log are kept");
+        replaced::keep(fs, folder, &replaced, &inventory.replaced).await.map_err(|error| dir.fault("emptying", folder, &error))?;
     }
     if inventory.restart.is_some() || !bases.is_empty() {
         // It may be all that the log has, on a disk that is full.
@@ -69,4 +81,11 @@ pub(crate) async fn restart_at(dir: &Dir, folder: &str, at: Offset) -> Result<()
     sync_dir(fs, folder).await.map_err(failed)?;
     remove_if_there(fs, &mark(at)).await.map_err(failed)?;
     sync_dir(fs, folder).await.map_err(failed)
+}
+
+/// The offsets of the segments that have records from `at` on.
+fn segments_above(dir: &Dir, folder: &str, inventory: &Inventory, at: Offset) -> Vec<Range<Offset>> {
+    let synced = dir.bounds.get(folder).map_or(Offset::ZERO, |bound| bound.end);
+    let bases = inventory.logs.iter().filter(|(_, bytes)| **bytes > 0).map(|(base, _)| (*base, inventory.base_after(*base)));
+    bases.filter(|(base, end)| at <= *base || at < end.unwrap_or(synced)).map(|(base, end)| base..end.unwrap_or(ALL)).collect()
 }

@@ -42,6 +42,10 @@ pub(crate) struct Salvaged {
     pub(crate) batches: Vec<(Skipped, Batch)>,
     /// What was skipped after the last one.
     pub(crate) tail: Skipped,
+    /// The skipped bytes before each batch, and after the last one.
+    pub(crate) holes: Vec<Bytes>,
+    /// Where the next segment begins, or the log should end.
+    pub(crate) end: Offset,
 }
 
 /// Finds the batches of `bytes` with a valid checksum that fit `offsets` and `layout`, and follow `epoch`.
@@ -55,7 +59,7 @@ pub(crate) async fn salvage(bytes: &Bytes, offsets: Range<Offset>, mut epoch: Le
             found.push((place, batch));
         }
     }
-    let (mut batches, mut next, mut position) = (Vec::new(), offsets.start, 0);
+    let (mut batches, mut holes, mut next, mut position) = (Vec::new(), Vec::new(), offsets.start, 0);
     for (at, (place, batch)) in found.iter().enumerate() {
         // No checksum covers the base offset and the leader epoch, so each batch is also judged by its neighbours.
         let header = batch.header();
@@ -65,10 +69,12 @@ pub(crate) async fn salvage(bytes: &Bytes, offsets: Range<Offset>, mut epoch: Le
         let is_in_place = header.base_offset == next || header.next_offset() <= limit || layout.at(place.start as u64).await?.is_some();
         if follows(header) && is_in_place && later.is_none_or(|later| later.leader_epoch >= header.leader_epoch) {
             batches.push((Skipped::of(&bytes[position..place.start]), batch.clone()));
+            holes.push(bytes.slice(position..place.start));
             (next, epoch, position) = (header.next_offset(), header.leader_epoch, place.end);
         }
     }
-    Ok(Salvaged { batches, tail: Skipped::of(&bytes[position..]) })
+    holes.push(bytes.slice(position..));
+    Ok(Salvaged { batches, tail: Skipped::of(&bytes[position..]), holes, end: offsets.end })
 }
 
 fn with_valid_checksum(bytes: &Bytes) -> Vec<(Range<usize>, Batch)> {

@@ -100,7 +100,7 @@ impl<F: Fs> Directory<F> {
         if let Some((id, bytes)) = parts.snapshot {
             replace(fs, &id.file(), bytes).await?;
         }
-        let (new, mut kept) = (self.stage(folder, &batches).await?, Vec::new());
+        let (new, mut kept) = (self.stage(folder, &super::pieces_of(&batches)).await?, Vec::new());
         for base in self.inventory(folder).await?.logs.into_keys() {
             kept.push(set_aside(fs, folder, base).await?);
         }

@@ -4,7 +4,10 @@ use super::files::Files;
 use super::journal::Journal;
 use super::log::{Before, History, Log};
 use super::segment::Evidence;
+use crate::world::disk::Inode;
 use crate::world::disk::watch::{Change, Image, Watcher};
+use klamm::store::BOUNDS_FILE;
+use klamm_core::broker::EPOCH_FILE;
 use klamm_core::collections::SortedMap;
 use klamm_core::invariant::Verdict;
 use klamm_core::log::FoundDir;
@@ -102,6 +105,10 @@ impl Directory {
         let journal = &mut self.journal;
         if journal.on_change(path, change) {
             return self.logs.iter_mut().try_for_each(|(folder, log)| log.check_journaled(&mut Evidence { image, journal, folder }));
+        }
+        // A corrupt durable bound makes the start unclean.
+        if path == EPOCH_FILE && change == Change::Removed && image.file(BOUNDS_FILE).is_some_and(Inode::is_corrupted) {
+            self.files.forget(path);
         }
         self.files.on_change(image, path, change)?;
         let (folder, name) = path.split_once('/').unwrap_or((path, ""));

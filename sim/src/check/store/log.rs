@@ -7,6 +7,7 @@ use crate::check::derived;
 use crate::world::disk::Inode;
 use crate::world::disk::watch::{Change, Image};
 use klamm_core::collections::SortedMap;
+use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::Offset;
 use klamm_core::invariant::Verdict;
 use klamm_core::log::Recovered;
@@ -29,6 +30,8 @@ pub(super) struct Log {
     resetting: Option<Offset>,
     /// The end of the appends that were issued since then.
     accepted: Option<Offset>,
+    /// The segments that the `Restart` in progress must keep.
+    replaced: Vec<Offset>,
     history: History,
 }
 
@@ -68,7 +71,11 @@ impl Log {
                 self.history.first_append.get_or_insert(at);
             }
             StoreOp::Truncate { to, .. } => self.reset(at, *to),
-            StoreOp::Restart { .. } => self.reset(at, Offset::UNKNOWN),
+            StoreOp::Restart { at: offset, .. } => {
+                let above = self.segments.iter().filter(|(_, segment)| segment.is_promised_above(self.start.max(*offset)));
+                self.replaced = above.map(|(base, _)| *base).filter(|base| base >= offset && self.history.compacted_until < at).collect();
+                self.reset(at, Offset::UNKNOWN);
+            }
             StoreOp::Reopen { .. } => self.reset(at, UNBOUNDED),
             StoreOp::Discard { start, .. } => self.release_below(*start),
             StoreOp::Clean { .. } => self.history.compacted_until = u64::MAX,
@@ -104,6 +111,9 @@ impl Log {
             (StoreOp::Clean { .. }, _) => self.history.compacted_until = now,
             _ if before.at < self.reset_at => {}
             (StoreOp::Create { .. }, Ok(_)) => return self.open(evidence, &Recovered::empty()),
+            (StoreOp::Restart { .. }, Ok(Stored::Reopened(recovered))) => {
+                return self.check_replaced(evidence).and_then(|()| self.open(evidence, recovered));
+            }
             (_, Ok(Stored::Reopened(recovered))) => return self.open(evidence, recovered),
             _ if self.resetting.is_some() => {}
             (StoreOp::Append { batches, .. }, Ok(_)) => {
@@ -124,6 +134,16 @@ impl Log {
             _ => {}
         }
         Ok(())
+    }
+
+    fn check_replaced(&mut self, evidence: &Evidence<'_>) -> Verdict {
+        let Evidence { image, folder, .. } = *evidence;
+        let is_kept = |base: &Offset| {
+            let stem = format!("{folder}/{:020}.", base.0);
+            image.durable_paths(folder).any(|path| path.starts_with(&stem) && path.ends_with(".replaced.deleted"))
+        };
+        let lost = std::mem::take(&mut self.replaced).into_iter().find(|base| folder != METADATA_FOLDER && !is_kept(base));
+        lost.map_or(Ok(()), |base| Err(format!("segment {base} was deleted before the log has replicated its offsets again")))
     }
 
     /// The store reports the log as it is on disk. All of it must be durable, and nothing after its end may come back.

@@ -26,22 +26,20 @@ const BOUNDED_FILES: [&str; 3] = [STARTS_FILE, TOPIC_FILE, "compaction-checkpoin
 pub(crate) struct SpoilBounds {
     /// Its segments are corrupted, and verified against the leader epoch checkpoints and the durable bounds.
     rots: bool,
-    /// Some node's segments are corrupted, so an unclean start could leave only that node's replica eligible.
-    any_rots: bool,
     /// It can drop its metadata log and fetch it again.
     may_lose_metadata: bool,
 }
 
 impl SpoilBounds {
     pub(crate) fn of(plan: &Plan, node: u32) -> Self {
-        let rots = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Rot { node: victim, .. } if *victim == node));
+        let victims = || plan.faults.iter().filter_map(|(_, fault)| if let Fault::Rot { node, .. } = fault { Some(*node) } else { None });
+        let rots = victims().any(|victim| victim == node);
         Self {
             rots,
-            any_rots: plan.rots(),
             may_lose_metadata: if plan.controllers > 0 {
                 node > plan.controllers
             } else {
-                rots && plan.quorum.is_none() && plan.nodes >= 3
+                rots && victims().all(|victim| victim == node) && plan.quorum.is_none() && plan.nodes >= 3
             },
         }
     }
@@ -49,7 +47,6 @@ impl SpoilBounds {
     fn spare(self, disk: &Disk, path: &str) -> bool {
         let is_bounded = |path: &str| BOUNDED_FILES.iter().any(|name| path.ends_with(name));
         match path {
-            EPOCH_FILE => self.any_rots,
             // Without its bound, a log with a torn write counts as corrupt, and it may be the only replica.
             BOUNDS_FILE if has_torn_log(disk) => true,
             BOUNDS_FILE => self.rots || disk.files().iter().any(|(path, _)| is_bounded(path) && disk.is_spoilt(path)),

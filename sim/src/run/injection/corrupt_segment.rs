@@ -1,15 +1,18 @@
 //! Where a disk rots.
 
 use crate::check::corruption::Corruption;
+use crate::plan::current::Fault;
 use crate::random::Random as _;
-use crate::world::disk::Disk;
+use crate::world::disk::{Disk, SECTOR};
 use bytes::Bytes;
 use klamm::store::repair::CORRUPT;
 use klamm::store::{BOUNDS_FILE, synced_ends};
+use klamm_core::broker::EPOCH_FILE;
+use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::Offset;
 use klamm_core::rng::{self, Rng};
 use klamm_core::wire::batch::{Batch, BatchHeader};
-use rand::seq::IndexedRandom as _;
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 
 /// Where the checksum stands in a batch.
 const CRC_AT: u64 = 17;
@@ -17,13 +20,49 @@ const CRC_AT: u64 = 17;
 const LOW_BYTES: [u64; 2] = [7, 15];
 
 /// Flips bits of synced batches, or misdirects so many reads of a segment. `below` tells up to which offset the log in a folder has a good copy elsewhere.
-pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, below: impl FnMut(&str) -> Offset) -> Vec<Corruption> {
-    let logs = targets(disk, below);
+pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, mut below: impl FnMut(&str) -> Offset) -> Vec<Corruption> {
+    let logs = targets(disk, &mut below);
     let Some(first) = corrupt_one(disk, &logs, pick, misreads) else { return Vec::new() };
     let mut rng = rng::stream(pick, "false gaps");
     let mut all: Vec<_> = logs.iter().filter(|_| misreads == 0).filter_map(|log| feign_gap(disk, log, &first.folder, &mut rng)).collect();
     all.push(first);
+    if misreads == 0 && Fault::hits_recent_batches(pick) {
+        let recent = corrupt_recent(disk, &all, below, &mut rng::stream(pick, "recent batches"));
+        all.extend(recent);
+    }
     all
+}
+
+/// In each other log, flips a bit of a batch that is synced, but whose durable bound would not survive a power loss.
+fn corrupt_recent(disk: &Disk, except: &[Corruption], mut below: impl FnMut(&str) -> Offset, rng: &mut Rng) -> Vec<Corruption> {
+    // Without this file the next start counts as unclean, and the replica need not have its records.
+    let Some(bounds) = disk.synced_content(EPOCH_FILE).and(disk.content(BOUNDS_FILE)) else { return Vec::new() };
+    let durable = synced_ends(&disk.synced_content(BOUNDS_FILE).unwrap_or_default());
+    let corrupt = |(folder, end): (String, Offset)| {
+        let offsets = durable.get(&folder).copied().unwrap_or_default()..end.min(below(&folder));
+        let (path, segment) = disk.contents(&folder).into_iter().rfind(|(path, _)| path.ends_with(".log"))?;
+        let headers = Batch::readable(&segment).0.into_iter().map(|batch| *batch.header());
+        let placed = headers.scan(0, |next, header| Some((std::mem::replace(next, *next + header.bytes as usize), header)));
+        let recent = placed.filter(|(_, header)| offsets.start <= header.base_offset && header.next_offset() <= offsets.end);
+        let (position, header) = recent.filter(|(position, header)| !could_be_torn(&segment, *position, header)).choose(rng)?;
+        // The leader epoch, and the base offset of a compacted log, are verified against files that the power loss can take too.
+        let first = if disk.content(&format!("{folder}/compaction-checkpoint")).is_some() { 8 } else { 0 };
+        let until = if rng.random() { CRC_AT } else { header.bytes.into() };
+        let at = rng.random_range(first..until);
+        disk.rot_bit(&path, position as u64 + if (12..16).contains(&at) { at - 4 } else { at }, rng.random_range(0..8));
+        Some(Corruption { folder, offsets: header.base_offset..header.next_offset() })
+    };
+    let logs =
+        synced_ends(&bounds).into_iter().filter(|(folder, _)| folder != METADATA_FOLDER && except.iter().all(|it| it.folder != *folder));
+    logs.filter_map(corrupt).collect()
+}
+
+/// Whether the bytes that a batch has in some sector are what a power loss would leave of an unwritten one. No system could tell the two apart.
+fn could_be_torn(segment: &[u8], position: usize, header: &BatchHeader) -> bool {
+    let boundary = (position + 1).next_multiple_of(SECTOR);
+    let is_zero = |from: usize, len| segment[from..].iter().take(len).all(|byte| *byte == 0);
+    is_zero(position, boundary - position)
+        || (boundary..position + header.bytes as usize).step_by(SECTOR).any(|sector| is_zero(sector, SECTOR))
 }
 
 fn corrupt_one(disk: &Disk, logs: &[Vec<(String, u64)>], pick: u64, misreads: u32) -> Option<Corruption> {

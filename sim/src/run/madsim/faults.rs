@@ -159,7 +159,9 @@ impl Runner {
             Fault::Rot { pick, misreads, .. } => {
                 let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_spoilt(HIGHS_FILE));
                 let highs = file.and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
-                let corruptions = injection::rot(&disk, pick, misreads, |folder| highs.get(folder).copied().unwrap_or_default());
+                let corruptions = injection::rot(&disk, pick, misreads, |folder| {
+                    highs.get(folder).copied().filter(|_| observe::oracle(|oracle| oracle.may_corrupt(node, folder))).unwrap_or_default()
+                });
                 let took_effect = !corruptions.is_empty();
                 observe::oracle(|oracle| corruptions.into_iter().for_each(|corruption| oracle.on_corrupted(node, corruption)));
                 return took_effect;

@@ -299,7 +299,7 @@ impl Runner {
         } else {
             self.is_held_elsewhere(folder, node)
         };
-        if is_held { self.mesh.oracle().committed(folder) } else { Offset::ZERO }
+        if is_held && self.mesh.oracle().may_corrupt(node, folder) { self.mesh.oracle().committed(folder) } else { Offset::ZERO }
     }
 
     /// Whether every broker that is up knows of another holder of all that is committed: in ISR or ELR.

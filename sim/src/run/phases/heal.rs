@@ -123,7 +123,7 @@ impl<T: Tier> Phases<'_, T> {
 
     /// Until lost and corrupt replicas are rebuilt, an ISR may be below `min.insync.replicas`. Corruption that no node has found yet is left to a later phase.
     ///
-    /// With small fetch sizes a follower might never catch up under full load, so producers slow down after a while.
+    /// With small fetch sizes, or a segment for each record, a follower might never catch up under full load, so producers slow down after a while.
     async fn await_re_replication(&mut self, may_strand: bool) -> Option<()> {
         let (brokers, mut elected): (Vec<u32>, _) = (self.plan.brokers().collect(), Elections::default());
         let (began, mut until) = (self.tier.now(), self.tier.now());
@@ -137,7 +137,8 @@ impl<T: Tier> Phases<'_, T> {
                 self.report(incomplete.iter().map(|what| format!("liveness: long after all faults ended, {what}")))?;
             }
             let is_done = self.is_stranded || is_stalled || !self.plan.fills_anew() || self.is_repaired(&brokers).await;
-            let is_slowed = !is_done && self.plan.fetchers.is_some() && until > began + FULL_SPEED;
+            let rolls_always = self.plan.producers.iter().any(|it| it.record_bytes > self.plan.segment_bytes as usize);
+            let is_slowed = !is_done && (self.plan.fetchers.is_some() || rolls_always) && until > began + FULL_SPEED;
             let rest = if is_slowed { Duration::from_secs(1) } else { Duration::ZERO };
             self.books().for_each(|book| book.borrow_mut().rest = rest);
             if is_done {
@@ -200,7 +201,7 @@ fn is_offline(partition: &Partition) -> bool {
     matches!(partition.role, Role::Offline { loss: Loss::Log, .. })
 }
 
-/// With `min.insync.replicas=1`, a corrupt replica can become the last one. If it does not open, or no follower gets past the corrupt batch, the
+/// A corrupt replica can become the last one (docs/simulation/fault-bounds.md). If it does not open, or no follower gets past the corrupt batch, the
 /// operator restores its segments from a backup. Returns whether that happened, so that the node needs a restart.
 fn restore_last_copies(view: View<'_>, disks: &[Disk], is_stuck: fn(&Partition) -> bool) -> bool {
     injection::delete_corrupt_files(&disks[0]);

@@ -3,10 +3,11 @@
 use crate::random::Random as _;
 use klamm_core::rng::Rng;
 use rand::seq::SliceRandom as _;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A write is torn at multiples of this.
-pub(super) const SECTOR: usize = 512;
+pub(crate) const SECTOR: usize = 512;
 
 /// A change of a file's bytes that is not durable yet.
 #[derive(Clone, Debug)]
@@ -51,6 +52,19 @@ fn apply(bytes: &mut Vec<u8>, change: &Change) {
         }
         Change::SetLen(len) => bytes.resize(*len as usize, 0),
     }
+}
+
+/// How many bytes of a torn `write` survive, given about `kept`. A file can end anywhere, but a hole in it has whole sectors.
+fn tear(write: Range<usize>, kept: usize, file: &[u8]) -> usize {
+    let end = write.start + kept;
+    if kept == 0
+        || end >= write.end
+        || file.get(end..write.end.min(file.len())).is_none_or(|rest| rest.is_empty() || rest.iter().any(|byte| *byte != 0))
+    {
+        return kept;
+    }
+    let boundary = end - end % SECTOR;
+    if boundary + SECTOR <= write.end { boundary - write.start } else { (boundary - SECTOR).saturating_sub(write.start) }
 }
 
 impl Inode {
@@ -156,15 +170,17 @@ impl Inode {
         let all = changes.len();
         changes.truncate(rng.random_range(0..=all));
         lost.writes = (all - changes.len()) as u64;
-        if let Some(Change::Write { bytes, .. }) = changes.last_mut()
+        let mut last = changes.pop();
+        changes.iter().for_each(|change| apply(&mut self.durable, change));
+        if let Some(Change::Write { at, bytes }) = &mut last
             && rng.random_bool(0.5)
         {
-            let sectors = bytes.len().div_ceil(SECTOR);
-            let kept = rng.random_range(0..=sectors) * SECTOR;
+            let kept = rng.random_range(0..=bytes.len().div_ceil(SECTOR)) * SECTOR;
+            let kept = tear(*at as usize..*at as usize + bytes.len(), kept, &self.durable);
             lost.torn += u64::from(kept < bytes.len());
             bytes.truncate(kept);
         }
-        changes.iter().for_each(|change| apply(&mut self.durable, change));
+        last.iter().for_each(|change| apply(&mut self.durable, change));
         self.seen = self.durable.clone();
         lost
     }

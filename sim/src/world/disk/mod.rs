@@ -14,7 +14,7 @@ mod stall;
 pub(crate) mod watch;
 
 pub use fs::{Disk, Handle};
-pub(crate) use inode::Inode;
+pub(crate) use inode::{Inode, SECTOR};
 pub(crate) use stall::Stall;
 
 use crate::random::Random as _;

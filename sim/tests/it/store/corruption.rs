@@ -1,11 +1,14 @@
 //! Corruption of synced data is reported and never truncated, and `repair` salvages the rest.
 
+mod copies;
+
 use super::pace::Slow;
 use bytes::Bytes;
 use klamm::fs::{File as _, Fs as _, Open};
 use klamm::store::repair::Directory;
 use klamm::store::{BOUNDS_FILE, Identity, MetaProperties, Opened, Options, Store, contract, format, open};
-use klamm_core::broker::EPOCH_FILE;
+use klamm_core::broker::{EPOCH_FILE, encode_epoch};
+use klamm_core::config::Durability;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::FoundLog;
@@ -37,7 +40,10 @@ fn segment(base: i64) -> String {
 
 impl Node {
     fn empty(folder: &str) -> Self {
-        let slow = Slow::new(1);
+        Self::empty_on(Slow::new(1), folder)
+    }
+
+    fn empty_on(slow: Slow, folder: &str) -> Self {
         let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.pace());
         slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
         let Opened { store, .. } = slow.block_on(open(vec![(DIR, disk.clone())], &identity(), Options::default()));
@@ -48,14 +54,18 @@ impl Node {
 
     fn filled(folder: &str) -> Self {
         let mut node = Self::empty(folder);
+        node.fill();
+        node
+    }
+
+    fn fill(&mut self) {
         for base in (0..60).step_by(10) {
             if base > 0 && base % 20 == 0 {
-                node.ask(StoreOp::Roll { log: node.log, at: Offset(base) });
+                self.ask(StoreOp::Roll { log: self.log, at: Offset(base) });
             }
-            node.append(base);
-            node.ask(StoreOp::Sync { log: node.log });
+            self.append(base);
+            self.ask(StoreOp::Sync { log: self.log });
         }
-        node
     }
 
     fn killed() -> Self {
@@ -109,6 +119,11 @@ impl Node {
             assert!(dir.check(folder).await.expect("readable").is_none(), "still corrupt");
             damage.lost().iter().map(|lost| (lost.start.0, lost.end.0)).collect()
         });
+        (lost, self.readable())
+    }
+
+    /// Starts, and returns the base offsets of the batches that can be read, and the log end offset.
+    fn readable(&mut self) -> Vec<i64> {
         self.crash(true);
         let found = self.start().state.expect("the repaired log opens");
         let (mut from, mut bases) = (found.start, Vec::new());
@@ -119,7 +134,7 @@ impl Node {
             bases.extend(batches.iter().map(|batch| batch.header().base_offset.0));
         }
         bases.push(found.end.0);
-        (lost, bases)
+        bases
     }
 
     fn remove_folder(&self) {
@@ -252,6 +267,37 @@ fn an_unsynced_torn_tail_is_truncated() {
 }
 
 #[test]
+fn a_complete_batch_above_the_bound_is_truncated_only_if_acknowledgements_did_not_depend_on_syncs() {
+    passes!("recovery found corruption above the durable bound");
+    for durability in [Durability::Fsync, Durability::PageCache] {
+        let mut node = Node::filled("t-0");
+        node.ask(StoreOp::Save { dir: DIR, name: EPOCH_FILE.to_owned(), bytes: encode_epoch(1, durability) });
+        let earlier = node.disk.content(BOUNDS_FILE).expect("it is there");
+        node.append(60);
+        node.ask(StoreOp::Sync { log: node.log });
+        node.crash(false);
+        node.disk.edit(BOUNDS_FILE, |bytes| *bytes = earlier.to_vec());
+        node.disk.edit(&segment(40), |bytes| *bytes.iter_mut().nth_back(5).expect("a batch") ^= 1);
+        if durability == Durability::Fsync {
+            node.assert_corrupt("the last batch");
+        } else {
+            assert_eq!(node.start().state.expect("it opens").end, Offset(60));
+        }
+    }
+}
+
+#[test]
+fn two_corrupt_base_offsets_in_a_row_are_not_taken_for_gaps() {
+    let mut node = Node::empty("t-0");
+    [0, 10, 20, 30].into_iter().for_each(|base| node.append(base));
+    node.ask(StoreOp::Roll { log: node.log, at: Offset(100) });
+    let size = node.disk.content(&segment(0)).expect("it is there").len() as u64 / 4;
+    [7, size + 7].into_iter().for_each(|at| node.disk.rot(&segment(0), at));
+    let located = node.try_ask(StoreOp::Locate { log: node.log, from: Offset(0), until: Offset(40), max_bytes: 1 });
+    assert!(matches!(located, Err(StoreFault::Damaged { .. })), "{located:?}");
+}
+
+#[test]
 fn a_truncated_log_is_protected_up_to_its_new_end() {
     let mut node = Node::filled("t-0");
     node.ask(StoreOp::Truncate { log: node.log, to: Offset(55) });
@@ -354,6 +400,17 @@ fn a_corrupt_bound_of_an_intact_log_is_replaced() {
     node.crash(false);
     node.disk.edit(&segment(40), |bytes| _ = bytes.pop());
     assert_eq!(node.start().state.expect("a torn tail").end, Offset(60));
+}
+
+#[test]
+fn a_corrupt_bound_makes_the_start_unclean() {
+    let mut node = Node::filled("t-0");
+    node.ask(StoreOp::Save { dir: DIR, name: EPOCH_FILE.to_owned(), bytes: encode_epoch(1, Durability::Fsync) });
+    node.crash(false);
+    node.disk.edit(BOUNDS_FILE, |bytes| bytes[30] ^= 1);
+    assert_eq!(node.start().state.expect("the segments are intact").end, Offset(60));
+    node.crash(true);
+    assert_eq!(node.disk.content(EPOCH_FILE), None);
 }
 
 #[test]

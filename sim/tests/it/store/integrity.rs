@@ -320,7 +320,7 @@ fn a_flipped_state_file_never_reaches_the_broker() {
 }
 
 #[test]
-fn a_flipped_or_lost_catch_up_checkpoint_or_directory_id_file_reaches_the_broker_empty() {
+fn a_flipped_or_lost_catch_up_checkpoint_or_directory_id_file_reaches_the_broker_without_its_content() {
     use klamm_core::broker::{CATCH_UP_FILE, DIR_IDS_FILE};
     for (name, is_lost) in [CATCH_UP_FILE, DIR_IDS_FILE].into_iter().flat_map(|name| [(name, false), (name, true)]) {
         let mut node = Node::empty();
@@ -331,7 +331,8 @@ fn a_flipped_or_lost_catch_up_checkpoint_or_directory_id_file_reaches_the_broker
         } else {
             node.flip(name, 4, 1);
         }
-        assert!(node.open().expect("the file is not essential").saved[name].is_empty());
+        let checksum = if name == DIR_IDS_FILE { format!("{:08x}", crc32c::crc32c(b"0\nt-0 unknown\n")) } else { String::new() };
+        assert_eq!(node.open().expect("the file is not essential").saved[name], checksum);
     }
 }
 
@@ -378,6 +379,21 @@ fn after_a_crash_a_read_finds_the_corruption_that_recovery_has_skipped() {
         let read = node.try_run(StoreOp::Load { log: LOG, from: Offset(offset as i64), until: Offset(40), max_bytes: 1 });
         assert!(matches!(read, Err(StoreFault::Damaged { .. })), "{offset}: {read:?}");
     }
+}
+
+#[test]
+fn the_rest_of_an_indexed_batch_whose_length_is_too_small_is_no_torn_write() {
+    let mut node = Node::empty();
+    node.save(EPOCHS, "0\n1\n1 0\n");
+    let batches = (0..40).map(|at| contract::batch(at, 1, 1, 1000 + at, 50)).collect();
+    node.run(StoreOp::Append { log: LOG, at: Offset(0), batches });
+    node.run(StoreOp::Save { dir: DIR, name: path(40, "snapshot"), bytes: Producers::default().encode() });
+    node.run(StoreOp::Sync { log: LOG });
+    node.stop(Stop::Kill);
+    let size = node.disk.content(&path(0, "log")).expect("it is there").len();
+    node.flip(&path(0, "log"), size / 40 * 39 + 11, 0x20);
+    assert!(matches!(node.start(), Err(StoreFault::Damaged { .. })));
+    assert_eq!(node.disk.content(&path(0, "log")).expect("it is there").len(), size);
 }
 
 /// The first damage to an index that changes what is recovered.

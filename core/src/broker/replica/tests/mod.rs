@@ -5,6 +5,7 @@ mod leader;
 mod log_state;
 mod moves;
 mod provision;
+mod replaced;
 
 use super::ReplicaManager;
 use crate::log::tail::Tails;
