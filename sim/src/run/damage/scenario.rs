@@ -160,6 +160,15 @@ impl Scenario {
                 self.cluster.start(VICTIM);
                 self.kill_when_present(target.kind);
             }
+            Exists::DuringReReplication => {
+                self.cluster.stop(VICTIM)?;
+                for disk in self.cluster.mesh.node(VICTIM).disks() {
+                    let newest = disk.contents("plain-0").into_iter().rfind(|(path, it)| kind_of(path) == ".log" && !it.is_empty());
+                    newest.into_iter().for_each(|(path, _)| disk.edit(&path, |bytes| _ = bytes.pop()));
+                }
+                self.cluster.start(VICTIM);
+                self.kill_when_present(target.kind);
+            }
             Exists::DuringScrub => {
                 self.cluster.stop(VICTIM)?;
                 self.cluster.scrub_rate = 1;
@@ -326,7 +335,7 @@ impl Scenario {
         let flips = self.cases.iter().filter_map(|case| case.flip.as_ref()).chain(&self.shared_flips);
         let mut damaged: Vec<&str> = flips.filter_map(Flip::damaged_log).collect();
         let exists = self.shared.as_ref().map(|target| target.exists);
-        damaged.extend((exists == Some(Exists::DuringJournalReplay)).then_some("plain-0"));
+        damaged.extend(matches!(exists, Some(Exists::DuringJournalReplay | Exists::DuringReReplication)).then_some("plain-0"));
         damaged.extend((exists == Some(Exists::DuringMetadataRecovery)).then_some(METADATA_FOLDER));
         // After a power loss, the journal can have the only copy of any log's newest records.
         let is_damaged = |text: &str| exists == Some(Exists::AfterCrash) || damaged.iter().any(|folder| names_log(text, folder));

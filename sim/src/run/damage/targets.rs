@@ -27,6 +27,7 @@ pub(super) enum Exists {
     DuringJournalReplay,
     DuringScrub,
     DuringCatchUp,
+    DuringReReplication,
 }
 
 /// The name and size of each field.
@@ -100,12 +101,13 @@ const KINDS: &[(&str, Exists, Format)] = &[
     ("scrub-position", Exists::DuringScrub, Format::Text),
     ("catch-up-checkpoint", Exists::DuringCatchUp, Format::Text),
     ("journal", Exists::AfterKill, Format::Binary),
+    (".replaced.deleted", Exists::DuringReReplication, Format::Binary),
 ];
 
 /// The extension of a file that is named after an offset or is about to replace another file. Otherwise its name.
 pub(super) fn kind_of(path: &str) -> &str {
     let name = path.rsplit('/').next().unwrap_or(path);
-    if let Some(kind) = [".layout.tmp", ".pending.tmp", ".unread.tmp"].into_iter().find(|kind| name.ends_with(kind)) {
+    if let Some(kind) = [".layout.tmp", ".pending.tmp", ".unread.tmp", ".replaced.deleted"].into_iter().find(|kind| name.ends_with(kind)) {
         return kind;
     }
     match name.rfind('.') {
