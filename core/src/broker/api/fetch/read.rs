@@ -65,6 +65,11 @@ struct PendingRead {
     locates_in_flight: usize,
     /// The first batch that exceeded its limit, by position. It is sent if the response would otherwise be empty.
     oversized: Option<(usize, Region)>,
+    /// Whether a partition with records got no share of the response.
+    has_omitted: bool,
+    /// The partitions whose lookups have found only a gap of compaction, of which the first `known_empty` are from earlier attempts.
+    empty: Vec<usize>,
+    known_empty: usize,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -95,14 +100,30 @@ impl FetchHandler {
         replicas: &mut ReplicaManager,
         throttling: &Throttling,
         token: Token,
-        mut fetch: Fetch,
+        fetch: Fetch,
     ) {
+        self.read_except(cx, metadata, replicas, throttling, (token, fetch), Vec::new());
+    }
+
+    /// The same, without the partitions at the positions `empty`.
+    fn read_except(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        replicas: &mut ReplicaManager,
+        throttling: &Throttling,
+        (token, mut fetch): (Token, Fetch),
+        empty: Vec<usize>,
+    ) {
+        let mut readable_count = 0;
         // Partitions that became active during the wait were added at the end.
         fetch.partitions.sort_by_key(PartitionRequest::turn);
         let (logs, mut budget, mut is_first) = (Logs { cx, metadata, replicas }, fetch.max_bytes, true);
         let (mut partitions, mut locates, mut remote_reads) = (Vec::with_capacity(fetch.partitions.len()), Vec::new(), Vec::new());
         for (at, request) in fetch.partitions.iter().enumerate() {
             let (mut data, readable) = logs.describe(&fetch, request);
+            let readable = readable.filter(|_| !empty.contains(&at));
+            readable_count += usize::from(readable.is_some());
             if let Some((id, log, until)) = readable.filter(|_| budget > 0 || is_first) {
                 let (from, limit) = (request.offset.max(log.start()), u64::from(request.max_bytes).min(budget));
                 let local_until = list_aborted(&mut data, log, from, until);
@@ -143,7 +164,10 @@ impl FetchHandler {
         if locates.is_empty() {
             return self.respond(cx, metadata, replicas, throttling, (token, fetch), partitions);
         }
-        self.reads.pending.insert(token, PendingRead { fetch, partitions, locates_in_flight: locates.len(), oversized: None });
+        let (locates_in_flight, has_omitted, known_empty) = (locates.len(), readable_count > locates.len(), empty.len());
+        self.reads
+            .pending
+            .insert(token, PendingRead { fetch, partitions, locates_in_flight, oversized: None, has_omitted, empty, known_empty });
         locates.into_iter().for_each(|(op, locate)| self.reads.locates.submit(cx, op, locate));
     }
 
@@ -208,9 +232,14 @@ impl FetchHandler {
         if read.locates_in_flight > 0 {
             return;
         }
-        let PendingRead { fetch, mut partitions, oversized, .. } = self.reads.pending.remove(&token).expect("found above");
+        let PendingRead { fetch, mut partitions, oversized, has_omitted, empty, known_empty, .. } =
+            self.reads.pending.remove(&token).expect("found above");
         if let Some((at, region)) = oversized.filter(|_| !partitions.iter().any(has_records)) {
             partitions[at].records = Some(Records(vec![Chunk::Region(region)]));
+        }
+        // Otherwise an empty partition would take the same share of every response, and the others would never be read.
+        if has_omitted && empty.len() > known_empty && !partitions.iter().any(has_records) {
+            return self.read_except(cx, metadata, replicas, throttling, (token, fetch), empty);
         }
         enforce_max_bytes(&mut partitions, fetch.max_bytes);
         self.respond(cx, metadata, replicas, throttling, (token, fetch), partitions);
@@ -269,6 +298,7 @@ fn enforce_max_bytes(partitions: &mut [PartitionData], max_bytes: u64) {
 impl PendingRead {
     /// Adds the result of a lookup to its partition. Returns another lookup if the partition gets a further segment.
     fn add(&mut self, logs: &Logs<'_>, locate: Locate, outcome: StoreOutcome) -> Option<(StoreOp, Locate)> {
+        self.empty.extend(matches!(outcome, Ok(Stored::Located(None))).then_some(locate.at));
         let data = &mut self.partitions[locate.at];
         match outcome {
             // The store returns at least one batch, however large.
