@@ -24,6 +24,8 @@ use crate::wire::{Chunk, Records};
 use crate::{mutant, probe};
 use std::time::Duration;
 
+/// A fetch is read again without at most this many partitions that have only a gap.
+const EMPTY_SKIPPED_MAX: usize = 100;
 /// A follower that lacks more segments than this gets several per response. Kafka sends one per round trip, so a log with small segments can grow faster
 /// than it is fetched. Below this a follower catches up soon anyway, and the other partitions wait for one lookup only.
 const FAR_BEHIND: usize = 2;
@@ -238,7 +240,7 @@ impl FetchHandler {
             partitions[at].records = Some(Records(vec![Chunk::Region(region)]));
         }
         // Otherwise an empty partition would take the same share of every response, and the others would never be read.
-        if has_omitted && empty.len() > known_empty && !partitions.iter().any(has_records) {
+        if has_omitted && (known_empty + 1..=EMPTY_SKIPPED_MAX).contains(&empty.len()) && !partitions.iter().any(has_records) {
             return self.read_except(cx, metadata, replicas, throttling, (token, fetch), empty);
         }
         enforce_max_bytes(&mut partitions, fetch.max_bytes);
