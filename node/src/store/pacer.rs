@@ -65,6 +65,12 @@ impl Pacer {
         self.window().on_committed(now, now.saturating_sub(began));
     }
 
+    /// Whether work that cannot be done in steps, and has run since `began`, may have slowed a commit down.
+    pub(crate) fn has_delayed_commits(&self, began: Duration) -> bool {
+        let now = self.now();
+        self.window().has_delayed_commits(began, now)
+    }
+
     /// The size of the next step; `None` if bulk work is not limited.
     pub(crate) fn step_bytes(&self) -> Option<u64> {
         let now = self.now();
@@ -144,6 +150,10 @@ impl Window {
         Some(self.allowed.max(self.needed)).filter(|window| *window < WINDOW_MAX)
     }
 
+    fn has_delayed_commits(&self, began: Duration, now: Duration) -> bool {
+        now.saturating_sub(began) > SLOW_COMMIT && self.last_commit.is_some_and(|at| began.saturating_sub(at) < COMMITS_IDLE)
+    }
+
     fn on_committed(&mut self, now: Duration, took: Duration) {
         if now.is_zero() {
             return;
@@ -201,6 +211,14 @@ mod tests {
     fn bulk_work_outruns_the_appends_and_keeps_a_slow_disk() {
         assert!(settled(300, 4 << 20).1 > 190);
         assert!(settled(40, 0).1 >= 39);
+    }
+
+    #[test]
+    fn only_slow_work_during_commits_delays_them() {
+        let (mut window, at) = (Window::default(), Duration::from_secs(5));
+        window.on_committed(at, SLOW_COMMIT);
+        let cases = [(at, SLOW_COMMIT), (at, 5 * COMMITS_IDLE), (at + COMMITS_IDLE, 5 * COMMITS_IDLE)];
+        assert_eq!(cases.map(|(began, took)| window.has_delayed_commits(began, began + took)), [false, true, false]);
     }
 
     #[test]

@@ -213,7 +213,8 @@ impl Worker {
             committer.tick();
             // A failure takes the directory offline, which `finish` reports.
             let _ = cx.dir.flush_bounds().await;
-            let outcome = space::check(&cx.files, &cx.dir).await;
+            let began = cx.pacer().now();
+            let outcome = space::check(&cx.files, &cx.dir, || cx.pacer().has_delayed_commits(began)).await;
             committer.set_space_low(matches!(outcome, Ok(Stored::Space { free, .. }) if cx.files.policy().is_low(free)));
             cx.finish(op, outcome);
         });

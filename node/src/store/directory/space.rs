@@ -2,16 +2,18 @@
 
 use super::Dir;
 use crate::store::segment::cache::OpenFiles;
-use crate::sys::fs::{AnyFile, Space};
+use crate::sys::fs::Space;
 use klamm_core::store::op::{Outcome, Stored};
 
-/// Executes `StoreOp::Space`.
-pub(crate) async fn check(files: &OpenFiles, dir: &Dir) -> Outcome {
+/// Executes `StoreOp::Space`. A file system that discards freed blocks stalls the disk for each deleted segment, so once that
+/// `has_delayed_commits`, the others wait for the next check.
+pub(crate) async fn check(files: &OpenFiles, dir: &Dir, has_delayed_commits: impl Fn() -> bool) -> Outcome {
     let policy = files.policy();
-    close(dir, files.expire_retired(&dir.fs, policy.delay_checks())).await;
+    files.count_check(&dir.fs);
+    close_expired(files, dir, policy.delay_checks(), has_delayed_commits).await;
     let Space { total, free } = dir.fs.space().await.map_err(|error| dir.take_offline(format!("querying free space: {error}")))?;
     if policy.is_low(free) {
-        close(dir, files.expire_retired(&dir.fs, 0)).await;
+        close_expired(files, dir, 0, || false).await;
     }
     dir.fs.keep_spare().await;
     Ok(Stored::Space { total, free })
@@ -21,19 +23,22 @@ pub(crate) async fn check(files: &OpenFiles, dir: &Dir) -> Outcome {
 pub(crate) async fn make_room(files: &OpenFiles, dir: &Dir, bytes: u64) {
     let reserve = files.policy().reserve_bytes();
     if reserve > 0 && files.has_retired(&dir.fs) && dir.fs.space().await.is_ok_and(|space| space.free < reserve.saturating_add(bytes)) {
-        close(dir, files.expire_retired(&dir.fs, 0)).await;
+        close_expired(files, dir, 0, || false).await;
     }
 }
 
 /// The last close of a deleted file frees its blocks, which can take long: it must not run on the store's thread.
-async fn close(dir: &Dir, files: Vec<AnyFile>) {
-    if !files.is_empty() {
+async fn close_expired(files: &OpenFiles, dir: &Dir, max_checks: u64, must_pause: impl Fn() -> bool) {
+    while let Some(file) = files.take_expired(&dir.fs, max_checks) {
         let closing = dir.fs.together(|_| async move {
-            drop(files);
+            drop(file);
             Ok(())
         });
-        // The files are closed even if the work never ran.
+        // The file is closed even if the work never ran.
         let _ = closing.await;
+        if must_pause() {
+            return;
+        }
     }
 }
 
@@ -62,11 +67,33 @@ mod tests {
         dir.fs.remove_file(&Kind::Log.path("t-0", region.segment)).await.unwrap();
         let mut checks = 0;
         while files.resolve(&region).await.is_ok() {
-            check(&files, &dir).await.unwrap();
+            check(&files, &dir, || false).await.unwrap();
             checks += 1;
         }
         std::fs::remove_dir_all(&root).unwrap();
         checks
+    }
+
+    #[tokio::test]
+    async fn a_close_that_delays_commits_leaves_the_other_segments_to_later_checks_unless_space_is_short() {
+        for (reserve, is_slow, expected) in [(0, false, 1), (0, true, 4), (u64::MAX, true, 1)] {
+            let (dir, root) = Dir::temporary("paced").await;
+            let (files, log) = (OpenFiles::new(8), LogId(0));
+            dir.fs.create_dir("t-0").await.unwrap();
+            files.set_policy(SpacePolicy::new(reserve, 0));
+            files.place(log, &dir.fs, &Permits::new(8), "t-0");
+            for base in (0..4).map(Offset) {
+                files.create(log, base, Kind::Log).await.unwrap();
+                files.retire(log, base);
+            }
+            let mut checks = 0;
+            while files.has_retired(&dir.fs) {
+                check(&files, &dir, || is_slow).await.unwrap();
+                checks += 1;
+            }
+            assert_eq!(checks, expected);
+            std::fs::remove_dir_all(&root).unwrap();
+        }
     }
 
     #[tokio::test]

@@ -157,9 +157,14 @@ impl OpenFiles {
         lock(&self.0).retired.has_any_in(fs)
     }
 
-    /// See [`Retired::expire`].
-    pub(crate) fn expire_retired(&self, fs: &AnyFs, max_checks: u64) -> Vec<AnyFile> {
-        lock(&self.0).retired.expire(fs, max_checks)
+    /// See [`Retired::count_check`].
+    pub(crate) fn count_check(&self, fs: &AnyFs) {
+        lock(&self.0).retired.count_check(fs);
+    }
+
+    /// See [`Retired::take_expired`].
+    pub(crate) fn take_expired(&self, fs: &AnyFs, max_checks: u64) -> Option<AnyFile> {
+        lock(&self.0).retired.take_expired(fs, max_checks)
     }
 
     /// Which version of a segment's files is the current one.

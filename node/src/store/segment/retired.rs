@@ -57,20 +57,18 @@ impl Retired {
         self.entries.iter().any(|entry| entry.fs.is_same(fs))
     }
 
-    /// Counts one free-space check of a directory, and takes out its files that are unused or have reached `max_checks`.
-    pub(super) fn expire(&mut self, fs: &AnyFs, max_checks: u64) -> Vec<AnyFile> {
-        let mut expired = Vec::new();
-        for mut entry in std::mem::take(&mut self.entries) {
+    /// Counts one free-space check of a directory.
+    pub(super) fn count_check(&mut self, fs: &AnyFs) {
+        self.entries.iter_mut().filter(|entry| entry.fs.is_same(fs)).for_each(|entry| entry.checks += 1);
+    }
+
+    /// Takes out the directory's oldest file that is unused or has reached `max_checks`.
+    pub(super) fn take_expired(&mut self, fs: &AnyFs, max_checks: u64) -> Option<AnyFile> {
+        let at = self.entries.iter().position(|entry| {
             let max = if self.awaited.contains_key(&entry.segment) { max_checks } else { max_checks.min(UNUSED_CHECKS) };
-            let is_here = entry.fs.is_same(fs);
-            entry.checks += u64::from(is_here);
-            if is_here && entry.checks >= max && !mutant!(DeletedFilesStayOpen) {
-                expired.push(entry.file);
-            } else {
-                self.entries.push_back(entry);
-            }
-        }
-        expired
+            entry.fs.is_same(fs) && entry.checks >= max && !mutant!(DeletedFilesStayOpen)
+        })?;
+        self.entries.remove(at).map(|entry| entry.file)
     }
 
     /// Takes out all files.
