@@ -171,7 +171,7 @@ mod real {
     /// Reads up to this size are tried in place, if the page cache has them; larger ones go to a thread at once.
     const READ_IN_PLACE_BYTES: usize = 64 << 10;
     /// Larger writes leave the directory's other operations to another thread.
-    const WRITE_IN_PLACE_BYTES: usize = 256 << 10;
+    const WRITE_IN_PLACE_BYTES: usize = 64 << 10;
     /// A range is taken for cached by a look at one byte in so many: the kernel reads ahead, and drops, in about such steps.
     const PROBE_BYTES: usize = 128 << 10;
     /// How many pieces one `pwritev` takes (`IOV_MAX`).
