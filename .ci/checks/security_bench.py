@@ -1,6 +1,7 @@
 """Measures the cost of security on one node of Kafka and of klamm, with SASL_SSL, PLAIN and ACLs. It needs an idle machine.
 
   throughput   A franz-go client writes 1 KiB records with acks=all to six partitions, and reads them back. Kafka is warmed up first.
+               The last peer is minimal.c of .ci/bench/compare, which only decrypts, writes and syncs.
   acls         The same load on klamm with two ACLs and with many, in full batches and with one record per batch.
   connections  The growth of a new node's resident memory with idle, authenticated TLS connections.
   quotas       The rates that a producer and a consumer achieve under producer_byte_rate and consumer_byte_rate.
@@ -22,6 +23,7 @@ from pathlib import Path
 
 import harness
 import security
+from comparison.peers import MINIMAL, MinimalPeer
 from harness import Body, CheckError, Settings
 from security import DENY, LITERAL, PREFIXED, READ, WRITE, Authority, Connection, Listener, Login, SecureCluster, acl, expect
 
@@ -120,6 +122,19 @@ class Node(SecureCluster):
         }
 
 
+class MinimalNode(Node):
+    def __init__(self, folder: Path, port: int) -> None:
+        self.peer = MinimalPeer(MINIMAL, Path(), folder / "peer", port, 1)
+        self.port, self.processes, self.authority = port, self.peer.processes, Authority(folder, "authority")
+        self.peer.arguments = ["tls", str(self.authority.issue("node", "/CN=node").store)]
+        self.peer.start_brokers()
+
+    @contextlib.contextmanager
+    def topic(self) -> Iterator[str]:
+        with self.peer.topic(PREFIX) as name:
+            yield name
+
+
 @contextlib.contextmanager
 def running(args: argparse.Namespace, folder: Path, *peers: str) -> Iterator[list[Node]]:
     """A node of each of these kinds, on which USER may read and write the topics."""
@@ -151,13 +166,13 @@ def compare(title: str, args: argparse.Namespace, nodes: Mapping[str, Node], bat
 
 def measure_throughput(args: argparse.Namespace, folder: Path) -> None:
     peers = (KAFKA, PAGE_CACHE, DEFAULT)
-    with running(args, folder, *peers) as nodes:
+    with running(args, folder, *peers) as nodes, MinimalNode(folder, args.port + 10 * len(peers)) as minimal:
         # The JIT compiler needs many requests for the request path, and many bytes for the cipher.
         end = time.monotonic() + args.warmup
         while time.monotonic() < end:
             for batch_bytes in (ONE_RECORD_BATCH, FULL_BATCH):
                 nodes[0].round(min(3, args.warmup), batch_bytes)
-        compare("throughput", args, dict(zip(peers, nodes, strict=True)))
+        compare("throughput", args, dict(zip(peers, nodes, strict=True)) | {"minimal.c": minimal})
 
 
 def other_acls(count: int) -> list[Body]:

@@ -1,14 +1,16 @@
 """Measures klamm and Apache Kafka side by side, with the same clients and acks=all. It needs an idle machine.
 
-  load    Produce, consume and end-to-end latency, on 6 and on 1,000 partitions, in interleaved rounds. Some cases run with the
-          Java clients as well as with librdkafka. Each round also measures the disk without a broker.
-  curve   End-to-end latency at rising rates, on one node with 1,000 partitions.
-  mixed   The latency of a tailing consumer during a cold read and compaction (one node), and a replica rebuild (three nodes).
-  upkeep  The CPU time of compacting 12 million keys, the bytes that klamm reads after a crash, and the system calls per
-          record, on one node. Counting those needs perf and root.
-  scale   Creation, first writes, idle cost, failover and restart with many topics, on three nodes of klamm alone.
+  load      Produce, consume and end-to-end latency, on 6 and on 1,000 partitions, in interleaved rounds. Some cases run with the
+            Java clients as well as with librdkafka. Each round also measures the disk without a broker.
+  curve     End-to-end latency at rising rates, on one node with 1,000 partitions.
+  mixed     The latency of a tailing consumer during a cold read and compaction (one node), and a replica rebuild (three nodes).
+  upkeep    The CPU time of compacting 12 million keys, the bytes that klamm reads after a crash, and the system calls per
+            record, on one node. Counting those needs perf and root.
+  scale     Creation, first writes, idle cost, failover and restart with many topics, on three nodes of klamm alone.
+  failover  The longest end-to-end latency while one of three nodes stops. Kafka is not warmed up, and has one round.
 
-On one node there is a fourth peer, minimal.c: the least that a broker must do to sync each record before it acknowledges it.
+On one node there are two more peers, both minimal.c: the least that a broker must do to sync each record before it acknowledges it,
+and the same with klamm's hand-off of each commit to another thread.
 
 The peers of one cluster size start once and are warmed up, Kafka for about a minute. Only one is under load at a time. Latency counts
 from a record's intended send time. A case that loses or fails a record is reported as a failure, and the exit code is then 1.
@@ -29,12 +31,12 @@ from pathlib import Path
 
 import harness
 
-from . import curve, load, mixed, peers, report, scale, tools, upkeep
-from .peers import FSYNC, KAFKA, MINIMAL, OLD, PAGE_CACHE, Peer
+from . import curve, failover, load, mixed, peers, report, scale, tools, upkeep
+from .peers import FSYNC, HAND_OFF, KAFKA, MINIMAL_PEERS, OLD, PAGE_CACHE, Peer
 from .results import FILE, Results, progress
 
-PARTS = ("load", "curve", "mixed", "upkeep", "scale")
-DEFAULT_PEERS = (FSYNC, PAGE_CACHE, KAFKA, MINIMAL)
+PARTS = ("load", "curve", "mixed", "upkeep", "scale", "failover")
+DEFAULT_PEERS = (FSYNC, PAGE_CACHE, KAFKA, *MINIMAL_PEERS)
 PORTS_PER_PEER = 10
 
 
@@ -44,8 +46,8 @@ def parse_arguments() -> argparse.Namespace:
     add("klamm", nargs="?", type=harness.binary, metavar="KLAMM", help="a release build")
     add("--report", type=Path, metavar="OUT", help="print the tables and draw the plot of earlier results, without measuring")
     add("--part", action="append", choices=PARTS, help="may be repeated (default: all)")
-    add("--rounds", type=int, help="rounds of `load`; the other parts run once (default: 3)")
-    add("--nodes", default="1,3", choices=("1", "3", "1,3"), metavar="1,3", help="cluster sizes; `scale` always has three nodes")
+    add("--rounds", type=int, help="rounds of `load`, `mixed` and `failover`; the other parts run once (default: 3)")
+    add("--nodes", default="1,3", choices=("1", "3", "1,3"), metavar="1,3", help="cluster sizes; `scale` and `failover` always have three")
     add("--peers", default=",".join(DEFAULT_PEERS), help="a subset of the default, %(default)s")
     add("--old", type=harness.binary, metavar="BINARY", help="another klamm build, added as a peer in page-cache mode")
     add("--out", type=Path, help="the folder for results, plot and node logs (default: a new one in target/bench)")
@@ -83,7 +85,7 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
     has_wide_cases = "load" in options.part or ("curve" in options.part and nodes == 1)
     has_upkeep = "upkeep" in options.part and nodes == 1
     names = [name for name in options.peers if has_wide_cases or (("mixed" in options.part or has_upkeep) and name in mixed.PEERS)]
-    names = [name for name in names if name != MINIMAL or nodes == 1]
+    names = [name for name in names if name not in MINIMAL_PEERS or nodes == 1]
     if not names:
         return
     tools.load_generator()
@@ -99,12 +101,13 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
             load.warm_up(peer, options.quick)
         for _ in rounds:
             load.narrow_round(results, clusters, sizes)
-        if "mixed" in options.part:
+        for _ in range(options.rounds if "mixed" in options.part else 0):
             mixed.run(results, clusters, options.backlog_gb, options.quick)
         if has_upkeep:
             upkeep.run(results, clusters, options.quick)
         if not has_wide_cases:
             return
+        clusters = [peer for peer in clusters if peer.name != HAND_OFF]
         # Last, because even idle partitions cost CPU, which would count against the cases above.
         for peer in clusters:
             load.create_wide_topic(peer, options.quick)
@@ -117,6 +120,12 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
 def measure_scale(options: argparse.Namespace, results: Results, folder: Path) -> None:
     with peers.running(FSYNC, options.klamm, folder / "scale", options.port, scale.NODES, options.out / "logs") as peer:
         scale.run(results, peer, options.topics, options.keep, options.kill_controller, options.quick)
+
+
+def measure_failover(options: argparse.Namespace, results: Results, folder: Path) -> None:
+    for name in (name for name in options.peers if name in (FSYNC, KAFKA)):
+        with peers.running(name, options.klamm, folder / f"failover-{name}", options.port, failover.NODES, options.out / "logs") as peer:
+            failover.run(results, peer, 1 if name == KAFKA else options.rounds)
 
 
 def describe_run(quick: bool) -> str:
@@ -143,6 +152,9 @@ def main() -> None:
         if "scale" in options.part:
             with results.stage(scale.NODES):
                 measure_scale(options, results, Path(folder))
+        if "failover" in options.part:
+            with results.stage(failover.NODES):
+                measure_failover(options, results, Path(folder))
     report.print_report(options.out)
     progress(f"results are in {options.out}; failures: {results.failures}")
     sys.exit(1 if results.failures else 0)

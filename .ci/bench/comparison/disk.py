@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import tempfile
+import zlib
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -40,6 +41,21 @@ def append_rate(folder: Path, method: str, size: int) -> Figures:
     os.sync()
     touch_memory(folder, size)
     return floor(folder, "append", method, size // MIB)
+
+
+def rewrite(path: Path, pieces: int, keep_one_in: int) -> None:
+    """Checksums a file. Then it does so again, while it copies some of each piece to a new file and syncs that."""
+    with path.open("rb", buffering=0) as source:
+        while block := source.read(MIB):
+            zlib.crc32(block)
+        blocks = source.tell() // MIB // pieces
+        source.seek(0)
+        for _ in range(pieces):
+            with tempfile.TemporaryFile(dir=path.parent, buffering=0) as copy:
+                for _ in range(blocks):
+                    zlib.crc32(block := source.read(MIB))
+                    copy.write(block[: MIB // keep_one_in])
+                os.fdatasync(copy.fileno())
 
 
 def evict(paths: Iterable[Path]) -> None:

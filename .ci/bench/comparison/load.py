@@ -7,7 +7,7 @@ from pathlib import Path
 
 from . import client, disk
 from .client import JAVA, KIB, LARGE_QUEUE, LINGER_0, NO_STICKY_PARTITION
-from .peers import KAFKA, MINIMAL, WIDE_PARTITIONS, Peer
+from .peers import KAFKA, MINIMAL_PEERS, WIDE_PARTITIONS, Peer
 from .results import Figures, Results, progress
 
 RATE = 2000
@@ -66,7 +66,7 @@ def throughput(results: Results, peer: Peer, label: str, records: int, size: int
 
 
 def latency(results: Results, case: str, peer: Peer, topic: str, sizes: Sizes) -> None:
-    clients = {case: [LINGER_0]} | ({} if peer.name == MINIMAL else {f"{case}, Java": [LINGER_0, JAVA]})
+    clients = {case: [LINGER_0]} | ({} if peer.name in MINIMAL_PEERS else {f"{case}, Java": [LINGER_0, JAVA]})
     for name, properties in clients.items():
         record(results, name, peer, partial(client.end_to_end, peer, topic, RATE, sizes.warmup_seconds, sizes.seconds, *properties))
 
@@ -84,7 +84,7 @@ def narrow_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
         throughput(results, peer, "100 B", sizes.records_100_b, 100)
     for peer in peers:
         throughput(results, peer, "1 KiB", sizes.records_1_kib, KIB)
-    for peer in (peer for peer in peers if peer.name != MINIMAL):
+    for peer in (peer for peer in peers if peer.name not in MINIMAL_PEERS):
         with peer.topic("throughput") as topic:
             measure = partial(client.produce, peer, topic, sizes.records_1_kib // 2, KIB, JAVA, LARGE_BATCHES)
             record(results, f"{PRODUCE_1_KIB}, Java", peer, measure)

@@ -1,6 +1,8 @@
-/* The least that a durable broker can do for loadgen.c. It shows which limits are those of the machine and the client. peers.py runs it.
+/* The least that a durable broker can do for a load generator. It shows which limits are those of the machine and the client. peers.py runs it.
  *
- *   minimal PORT FOLDER
+ *   minimal PORT FOLDER                A thread for each connection, which also syncs small commits.
+ *   minimal PORT FOLDER hand-off       One thread for all sockets, which never syncs: each commit goes to another thread and back, as in klamm.
+ *   minimal PORT FOLDER tls PEM_FILE   As the first, with TLS and a SASL exchange that checks nothing.
  *
  * It acknowledges and serves a batch once that is synced. All partitions of a topic share one file, FOLDER/TOPIC-PARTITIONS/0.log, which the
  * caller creates. It verifies no checksum or sequence, never recovers, and expects one producer and one consumer per topic at a time. */
@@ -9,22 +11,28 @@
 #include <fcntl.h>
 #include <glob.h>
 #include <netinet/tcp.h>
+#include <openssl/ssl.h>
+#include <poll.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/epoll.h>
+#include <sys/eventfd.h>
 #include <time.h>
 #include <unistd.h>
 
-enum { PRODUCE = 0, FETCH = 1, LIST_OFFSETS = 2, METADATA = 3, API_VERSIONS = 18, INIT_PRODUCER_ID = 22 };
-enum { NAME_BYTES = 256, PAGE = 4096, REQUEST_BYTES_MAX = 4 << 20, READ_BYTES = 256 << 10 };
+enum { PRODUCE = 0, FETCH = 1, LIST_OFFSETS = 2, METADATA = 3, SASL_HANDSHAKE = 17, API_VERSIONS = 18, INIT_PRODUCER_ID = 22, SASL_AUTHENTICATE = 36 };
+enum { NAME_BYTES = 256, PAGE = 4096, REQUEST_BYTES_MAX = 16 << 20, READ_BYTES = 256 << 10 };
 enum { SMALL_COMMIT_BYTES = 64 << 10, PREWRITE_BYTES = 256 << 10 };
 enum { BATCH_HEADER_BYTES = 61, RECORD_COUNT_AT = 57, EARLIEST = -2 };
 
 struct buffer { unsigned char *bytes; long size, capacity; };
 struct input { unsigned char *at, *end; };
-struct connection { int socket; pthread_mutex_t sending; };
+/* The lock covers sending, and all use of `tls`. */
+struct connection { int socket; SSL *tls; pthread_mutex_t lock; struct buffer received, out; };
 struct batch { long end_offset, position, size; };
 struct partition { struct buffer batches; long end_offset; };
 /* Requests or responses that wait for a commit. */
@@ -41,10 +49,13 @@ struct topic {
     long written, synced, prewritten;
     bool is_syncing;
     struct waiting acks, fetch;
-    struct buffer syncing_acks, response;
+    struct buffer syncing_acks, synced_acks, response;
 };
 
 static int port;
+static SSL_CTX *tls;
+/* With a hand-off, the eventfd that announces a commit to the thread of the sockets. */
+static int committed;
 static struct topic *topics;
 static pthread_mutex_t topics_lock = PTHREAD_MUTEX_INITIALIZER;
 
@@ -107,10 +118,29 @@ static void end_part(struct buffer *out, long start) { set(out->bytes + start - 
 /* Empties `out`. The client may be gone. */
 static void send_all(struct connection *connection, struct buffer *out) {
     if (!out->size) return;
-    pthread_mutex_lock(&connection->sending);
-    send(connection->socket, out->bytes, out->size, MSG_NOSIGNAL);
-    pthread_mutex_unlock(&connection->sending);
+    pthread_mutex_lock(&connection->lock);
+    if (tls) SSL_write(connection->tls, out->bytes, out->size);
+    else send(connection->socket, out->bytes, out->size, 0);
+    pthread_mutex_unlock(&connection->lock);
     out->size = 0;
+}
+
+static long receive_some(struct connection *connection, void *bytes) {
+    if (!tls) return recv(connection->socket, bytes, READ_BYTES, 0);
+    pthread_mutex_lock(&connection->lock);
+    if (!SSL_has_pending(connection->tls)) {
+        pthread_mutex_unlock(&connection->lock);
+        poll(&(struct pollfd){connection->socket, POLLIN, 0}, 1, -1);
+        pthread_mutex_lock(&connection->lock);
+    }
+    long count = SSL_read(connection->tls, bytes, READ_BYTES);
+    pthread_mutex_unlock(&connection->lock);
+    return count;
+}
+
+static void move_all(struct buffer *from, struct buffer *to) {
+    memcpy(extend(to, from->size), from->bytes, from->size);
+    from->size = 0;
 }
 
 /* Fetches and commits. The caller holds the topic's lock. */
@@ -180,11 +210,15 @@ static void commit(struct topic *topic) {
     topic->is_syncing = true;
     pthread_mutex_unlock(&topic->lock);
     check(!fdatasync(topic->file), "fdatasync");
-    send_all(acks.connection, &topic->syncing_acks);
+    if (!committed) send_all(acks.connection, &topic->syncing_acks);
     pthread_mutex_lock(&topic->lock);
     topic->synced = written;
     topic->is_syncing = false;
-    answer_fetch(topic, false);
+    if (!committed) return answer_fetch(topic, false);
+    move_all(&topic->syncing_acks, &topic->synced_acks);
+    pthread_mutex_unlock(&topic->lock);
+    check(!eventfd_write(committed, 1), "eventfd_write");
+    pthread_mutex_lock(&topic->lock);
 }
 
 /* Commits what is too large for a connection's own thread, and ends a fetch that has waited for up to a second. */
@@ -239,19 +273,23 @@ static struct topic *lock_topic(struct input *in, struct buffer *out, bool is_me
     return topic;
 }
 
-static void produce(struct topic *topic, struct input *in, struct buffer *out) {
-    check(get(in, 4) == 1, "expected one partition");
-    put(out, 4, 1);
+static void append(struct topic *topic, struct input *in, struct buffer *out) {
     struct partition *partition = get_partition(topic, in, out);
     long size = get(in, 4);
     check(size >= BATCH_HEADER_BYTES, "truncated batch");
     unsigned char *batch = skip(in, size);
-    put(out, 8, partition->end_offset), put(out, 8, -1), put(out, 4, 0);
+    put(out, 8, partition->end_offset), put(out, 8, -1);
     set(batch, 8, partition->end_offset);
     partition->end_offset += peek_count((struct input){batch + RECORD_COUNT_AT, batch + size});
     *(struct batch *)extend(&partition->batches, sizeof(struct batch)) = (struct batch){partition->end_offset, topic->written, size};
     check(pwrite(topic->file, batch, size, topic->written) == size, "pwrite");
     topic->written += size;
+}
+
+static void produce(struct topic *topic, struct input *in, struct buffer *out) {
+    long count = get(in, 4);
+    for (put(out, 4, count); count-- > 0;) append(topic, in, out);
+    put(out, 4, 0);
 }
 
 static void list_offsets(struct topic *topic, struct input *in, struct buffer *out) {
@@ -278,12 +316,14 @@ static struct topic *metadata(struct input *in, struct buffer *out) {
     return topic;
 }
 
-/* Version 3 of the response. Each API has one version, the oldest that librdkafka needs. */
+/* Version 3 of the response. Each API has one version, the oldest that librdkafka needs.
+ * franz-go sends one request at a time below version 4 of Produce, which has the same fields. */
 static void api_versions(struct buffer *out) {
-    static const int apis[][2] = {{PRODUCE, 3}, {FETCH, 4}, {LIST_OFFSETS, 1}, {METADATA, 1}, {API_VERSIONS, 3}, {INIT_PRODUCER_ID, 0}};
+    static const int apis[][2] = {{PRODUCE, 3}, {FETCH, 4}, {LIST_OFFSETS, 1}, {METADATA, 1}, {API_VERSIONS, 3}, {INIT_PRODUCER_ID, 0},
+                                  {SASL_HANDSHAKE, 1}, {SASL_AUTHENTICATE, 0}};
     int count = sizeof apis / sizeof *apis;
     put(out, 2, 0), put(out, 1, count + 1);
-    for (int i = 0; i < count; i++) put(out, 2, apis[i][0]), put(out, 2, apis[i][1]), put(out, 2, apis[i][1]), put(out, 1, 0);
+    for (int i = 0; i < count; i++) put(out, 2, apis[i][0]), put(out, 2, apis[i][1]), put(out, 2, apis[i][1] + (apis[i][0] == PRODUCE)), put(out, 1, 0);
     put(out, 4, 0), put(out, 1, 0);
 }
 
@@ -311,6 +351,10 @@ static struct topic *handle(struct connection *connection, struct input in, stru
         topic = metadata(&in, out);
     } else if (api == API_VERSIONS) {
         api_versions(out);
+    } else if (api == SASL_HANDSHAKE) {
+        put(out, 2, 0), put(out, 4, 1), put_string(out, "PLAIN");
+    } else if (api == SASL_AUTHENTICATE) {
+        put(out, 2, 0), put(out, 2, -1), put(out, 4, 0);
     } else {
         check(api == INIT_PRODUCER_ID, "unknown API");
         put(out, 4, 0), put(out, 2, 0), put(out, 8, 1), put(out, 2, 0);
@@ -319,7 +363,7 @@ static struct topic *handle(struct connection *connection, struct input in, stru
     if (api == PRODUCE) {
         if (topic->acks.connection != connection) topic->acks.content.size = 0;
         topic->acks.connection = connection;
-        memcpy(extend(&topic->acks.content, out->size), out->bytes, out->size);
+        move_all(out, &topic->acks.content);
     } else if (api == FETCH) {
         answer_fetch(topic, true);
         topic->fetch.connection = connection;
@@ -337,41 +381,105 @@ static struct topic *handle(struct connection *connection, struct input in, stru
 /* A small commit needs no second thread. */
 static void request_commit(struct topic *topic) {
     pthread_mutex_lock(&topic->lock);
-    long unsynced = topic->written - topic->synced;
-    if (!topic->is_syncing && unsynced > SMALL_COMMIT_BYTES) pthread_cond_signal(&topic->is_sync_wanted);
-    else if (!topic->is_syncing && unsynced > 0) commit(topic);
+    long unsynced = topic->is_syncing ? 0 : topic->written - topic->synced;
+    bool is_handed_off = unsynced > (committed ? 0 : SMALL_COMMIT_BYTES);
+    if (unsynced > 0 && !is_handed_off) commit(topic);
     pthread_mutex_unlock(&topic->lock);
+    if (is_handed_off) pthread_cond_signal(&topic->is_sync_wanted);
 }
 
-/* The socket stays open, because a topic may still refer to it. */
+/* Connections. A socket stays open, because a topic may still refer to it. */
+
+static struct connection *accept_next(int listener) {
+    struct connection *connection = malloc(sizeof *connection);
+    check(connection, "malloc");
+    *connection = (struct connection){.socket = accept(listener, NULL, NULL), .lock = PTHREAD_MUTEX_INITIALIZER};
+    check(connection->socket >= 0, "accept");
+    extend(&connection->received, REQUEST_BYTES_MAX + READ_BYTES);
+    connection->received.size = 0;
+    if (tls) check((connection->tls = SSL_new(tls)) && SSL_set_fd(connection->tls, connection->socket), "SSL_new");
+    return connection;
+}
+
+/* Reads once, and handles the complete requests. Returns false if the client has gone. */
+static bool receive(struct connection *connection) {
+    struct buffer *received = &connection->received;
+    long count = receive_some(connection, received->bytes + received->size);
+    if (count <= 0) {
+        free(received->bytes);
+        return false;
+    }
+    struct input in = {received->bytes, received->bytes + received->size + count};
+    struct topic *appended = NULL;
+    while (in.end - in.at >= 4) {
+        long size = peek_count(in);
+        check(size + 4 < REQUEST_BYTES_MAX, "large request");
+        if (size + 4 > in.end - in.at) break;
+        unsigned char *request = skip(&in, size + 4);
+        appended = handle(connection, (struct input){request + 4, in.at}, &connection->out) ?: appended;
+    }
+    if (appended) request_commit(appended);
+    received->size = in.end - in.at;
+    if (in.at > received->bytes) memmove(received->bytes, in.at, received->size);
+    return true;
+}
+
 static void *serve(void *argument) {
     struct connection *connection = argument;
-    struct buffer received = {0}, out = {0};
-    unsigned char *start = extend(&received, REQUEST_BYTES_MAX + READ_BYTES);
-    struct input in = {start, start};
-    for (long count; (count = recv(connection->socket, in.end, READ_BYTES, 0)) > 0;) {
-        struct topic *appended = NULL;
-        for (in.end += count; in.end - in.at >= 4;) {
-            long size = peek_count(in);
-            check(size + 4 < REQUEST_BYTES_MAX, "large request");
-            if (size + 4 > in.end - in.at) break;
-            unsigned char *request = skip(&in, size + 4);
-            appended = handle(connection, (struct input){request + 4, in.at}, &out) ?: appended;
-        }
-        if (appended) request_commit(appended);
-        if (in.at > start) memmove(start, in.at, in.end - in.at);
-        in = (struct input){start, start + (in.end - in.at)};
-    }
-    free(received.bytes);
-    free(out.bytes);
+    if (!tls || SSL_accept(connection->tls) == 1)
+        while (receive(connection)) {}
     return NULL;
 }
 
+static void watch(int poller, int file, unsigned events, void *tag) {
+    check(!epoll_ctl(poller, EPOLL_CTL_ADD, file, &(struct epoll_event){events, {.ptr = tag}}), "epoll_ctl");
+}
+
+static void announce_commits(void) {
+    for (struct topic *topic = topics; topic; topic = topic->next) {
+        pthread_mutex_lock(&topic->lock);
+        answer_fetch(topic, false);
+        send_all(topic->acks.connection, &topic->synced_acks);
+        pthread_mutex_unlock(&topic->lock);
+    }
+}
+
+static void serve_all(int listener) {
+    int poller = epoll_create1(0);
+    committed = eventfd(0, 0);
+    watch(poller, listener, EPOLLIN, &listener);
+    watch(poller, committed, EPOLLIN | EPOLLET, &committed);
+    for (;;) {
+        struct epoll_event events[8];
+        for (int i = epoll_wait(poller, events, sizeof events / sizeof *events, -1); i-- > 0;) {
+            struct connection *connection = events[i].data.ptr;
+            if (events[i].data.ptr == &committed) {
+                announce_commits();
+            } else if (events[i].data.ptr == &listener) {
+                connection = accept_next(listener);
+                watch(poller, connection->socket, EPOLLIN, connection);
+            } else if (!receive(connection)) {
+                epoll_ctl(poller, EPOLL_CTL_DEL, connection->socket, NULL);
+            }
+        }
+    }
+}
+
+static void use_tls(const char *path) {
+    check((tls = SSL_CTX_new(TLS_server_method())), "SSL_CTX_new");
+    check(SSL_CTX_use_certificate_chain_file(tls, path) && SSL_CTX_use_PrivateKey_file(tls, path, SSL_FILETYPE_PEM), path);
+    SSL_CTX_set_read_ahead(tls, 1);
+    SSL_CTX_set_default_read_buffer_len(tls, READ_BYTES);
+}
+
 int main(int argc, char **argv) {
-    if (argc != 3) {
-        fputs("usage: minimal PORT FOLDER\n", stderr);
+    bool has_hand_off = argc == 4 && !strcmp(argv[3], "hand-off"), has_tls = argc == 5 && !strcmp(argv[3], "tls");
+    if (argc != 3 && !has_hand_off && !has_tls) {
+        fputs("usage: minimal PORT FOLDER [hand-off | tls PEM_FILE]\n", stderr);
         return 2;
     }
+    if (has_tls) use_tls(argv[4]);
+    signal(SIGPIPE, SIG_IGN);
     check(!chdir(argv[2]), argv[2]);
     int listener = socket(AF_INET, SOCK_STREAM, 0), yes = 1;
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(port = atoi(argv[1])), .sin_addr = {htonl(INADDR_LOOPBACK)}};
@@ -381,11 +489,6 @@ int main(int argc, char **argv) {
     check(!bind(listener, (struct sockaddr *)&address, sizeof address) && !listen(listener, 64), "listen");
     puts("ready");
     fflush(stdout);
-    for (;;) {
-        struct connection *connection = malloc(sizeof *connection);
-        check(connection, "malloc");
-        *connection = (struct connection){accept(listener, NULL, NULL), PTHREAD_MUTEX_INITIALIZER};
-        check(connection->socket >= 0, "accept");
-        spawn(serve, connection);
-    }
+    if (has_hand_off) serve_all(listener);
+    for (;;) spawn(serve, accept_next(listener));
 }

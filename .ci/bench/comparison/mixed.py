@@ -19,8 +19,8 @@ QUIET = "quiet"
 WARMUP_SECONDS, LIMIT_SECONDS = 2, 300
 MIN_SAMPLES = 100
 SEGMENTS, RECORDS_PER_KEY = 16, 4
-# A broker that reads this much in one step is compacting: the tailing clients cause less than a quarter of it.
-CLEANER_READ_BYTES, CLEANER_STEP_SECONDS = 2_000_000, 0.1
+# A broker that reads this much in one step is compacting: the tailing clients and the scrubber cause less than half of it.
+CLEANER_READ_BYTES, CLEANER_STEP_SECONDS = 8_000_000, 0.2
 
 
 def during(peer: Peer, interference: Callable[[], float | None]) -> Figures:
@@ -94,6 +94,8 @@ def wait_for_cleaner(peer: Peer) -> float:
 def compaction(peer: Peer, size: int) -> Figures:
     """Fills a topic and then enables compaction. Keys are random, so compaction shrinks every closed segment."""
     records = size // KIB
+    if peer.name == MINIMAL:
+        return rewrite(peer, size)
     with peer.topic("compacted", [[1]], {"segment.bytes": size // SEGMENTS}) as topic:
         client.fill(peer, topic, records, keys=records // RECORDS_PER_KEY)
         before = segment_sizes(peer, topic, 1)
@@ -114,6 +116,14 @@ def compaction(peer: Peer, size: int) -> Figures:
     if bytes_after > bytes_before / 2:
         raise CheckError(f"compaction left {bytes_after:,} of {bytes_before:,} bytes")
     return figures | {"bytes_before": bytes_before, "bytes_after": bytes_after}
+
+
+def rewrite(peer: Peer, size: int) -> Figures:
+    """The I/O of `compaction` for minimal.c, which has no cleaner: reads the log twice, and syncs a copy of a quarter of it in segments."""
+    with peer.topic("rewritten", [[1]]) as topic:
+        client.fill(peer, topic, size // KIB)
+        (path,) = peer.segments(topic, 1)
+        return during(peer, partial(disk.rewrite, path, SEGMENTS, RECORDS_PER_KEY))
 
 
 def replica_rebuild(peer: Peer, size: int) -> Figures:
@@ -142,6 +152,6 @@ def run(results: Results, peers: Sequence[Peer], backlog_gb: float, quick: bool)
         cases[f"replica rebuild of {size / 1e9:g} GB"] = partial(replica_rebuild, size=size)
     for case, measure in cases.items():
         for peer in peers:
-            if peer.name in PEERS and not (peer.name == MINIMAL and case.startswith("compaction")):
+            if peer.name in PEERS:
                 results.record("mixed", case, peer.name, peer.count, partial(measure, peer))
                 peer.settle()

@@ -14,7 +14,8 @@ from harness import CheckError, Settings, accepted, require, retry
 from . import usage
 from .tools import HERE, compiled
 
-FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL = "fsync", "page-cache", "old", "kafka", "minimal"
+FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL, HAND_OFF = "fsync", "page-cache", "old", "kafka", "minimal", "hand-off"
+MINIMAL_PEERS = (MINIMAL, HAND_OFF)
 # In the order of the report.
 TITLES = {
     FSYNC: "klamm (default, fsync)",
@@ -22,6 +23,7 @@ TITLES = {
     OLD: "old klamm (page-cache)",
     KAFKA: "Kafka",
     MINIMAL: "minimal.c",
+    HAND_OFF: "minimal.c, hand-off",
 }
 PARTITIONS, WIDE_PARTITIONS = 6, 1000
 # The server.properties of Kafka's distribution, where it differs from the defaults. The last key lets topic deletion work from the start.
@@ -84,13 +86,17 @@ class Peer(harness.Cluster):
 
 
 class MinimalPeer(Peer):
-    """One process of minimal.c. Its topics are files, and it serves only librdkafka."""
+    """One process of minimal.c. Its topics are files, and it serves only librdkafka and franz-go."""
+
+    def __init__(self, name: str, binary: Path, folder: Path, port: int, count: int) -> None:
+        self.arguments = [HAND_OFF] if name == HAND_OFF else []
+        super().__init__(name, binary, folder, port, count)
 
     def format(self, n: int, *_: str) -> None:
         self.data(n).mkdir()
 
     def start_brokers(self, *_: int) -> None:
-        command = [str(compiled("minimal")), str(self.port + 1), str(self.data(1))]
+        command = [str(compiled("minimal", "-lssl", "-lcrypto")), str(self.port + 1), str(self.data(1)), *self.arguments]
         path = Path(self.path(1)) / "node.log"
         with path.open("wb") as log:
             self.processes[1] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
@@ -112,7 +118,7 @@ class MinimalPeer(Peer):
 @contextlib.contextmanager
 def running(name: str, binary: Path, folder: Path, port: int, count: int, logs: Path) -> Iterator[Peer]:
     """A started cluster in `folder`. The end of the block kills it, copies its nodes' logs to `logs` and deletes its data."""
-    peer = (MinimalPeer if name == MINIMAL else Peer)(name, binary, folder, port, count)
+    peer = (MinimalPeer if name in MINIMAL_PEERS else Peer)(name, binary, folder, port, count)
     try:
         with peer:
             peer.start_brokers()

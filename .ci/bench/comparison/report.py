@@ -17,6 +17,7 @@ LABELS = {
     "records_per_s": "records/s",
     "p50_ms": "p50, ms",
     "p99_ms": "p99, ms",
+    "max_ms": "longest latency, ms",
     "broker_cpu_s_per_million": "broker CPU, s per million records",
     "client_cpu_s_per_million": "client CPU, s per million records",
     "peak_rss_mib": "peak RSS of all nodes, MiB",
@@ -160,6 +161,7 @@ def print_report(folder: Path) -> None:
     slowdown_table(mixed)
     comparison("Upkeep", cases_of(rows, "upkeep"), ("cpu_seconds", "peak_rss_mib", "read_mib", "seconds", "system_calls_per_record"))
     comparison("Many topics", scale, ("seconds", "core_percent", "rss_mib"))
+    comparison("Failover", cases_of(rows, "failover"), ("max_ms",))
     thread_table(load | scale)
     failures = [
         [row["nodes"], row["case"], TITLES.get(row["peer"], row["peer"]), " ".join(row["failure"].split())]
