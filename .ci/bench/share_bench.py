@@ -18,14 +18,13 @@ import uuid
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from transaction_bench import KAFKA, TOPIC, Figures, ask_all
-
 import harness
 import transactions
 from compare import cpu_seconds
 from harness import Body, CheckError, Cluster, accepted, retry
 from records import batch
 from takeover_clients import ACCEPT, topic_id
+from transaction_bench import KAFKA, TOPIC, Figures, ask_all
 
 CONSUMERS = (1, 32)
 STATE_TOPIC = "__share_group_state"

@@ -126,7 +126,7 @@ class MinimalNode(Node):
     def __init__(self, folder: Path, port: int) -> None:
         self.peer = MinimalPeer(MINIMAL, Path(), folder / "peer", port, 1)
         self.port, self.processes, self.authority = port, self.peer.processes, Authority(folder, "authority")
-        self.peer.arguments = ["tls", str(self.authority.issue("node", "/CN=node").store)]
+        self.peer.arguments = [f"tls={self.authority.issue('node', '/CN=node').store}"]
         self.peer.start_brokers()
 
     @contextlib.contextmanager

@@ -9,8 +9,8 @@
   scale     Creation, first writes, idle cost, failover and restart with many topics, on three nodes of klamm alone.
   failover  The longest end-to-end latency while one of three nodes stops. Kafka is not warmed up, and has one round.
 
-On one node there are two more peers, both minimal.c: the least that a broker must do to sync each record before it acknowledges it,
-and the same with klamm's hand-off of each commit to another thread.
+The peer `minimal` is minimal.c: the least that a broker must do to sync each record, on one or three replicas, before it acknowledges it.
+The peers `hand-off`, `files` and `no-sync` are that program with one of its options.
 
 The peers of one cluster size start once and are warmed up, Kafka for about a minute. Only one is under load at a time. Latency counts
 from a record's intended send time. A case that loses or fails a record is reported as a failure, and the exit code is then 1.
@@ -32,7 +32,7 @@ from pathlib import Path
 import harness
 
 from . import curve, failover, load, mixed, peers, report, scale, tools, upkeep
-from .peers import FSYNC, HAND_OFF, KAFKA, MINIMAL_PEERS, OLD, PAGE_CACHE, Peer
+from .peers import FSYNC, KAFKA, MINIMAL, MINIMAL_PEERS, OLD, PAGE_CACHE, Peer
 from .results import FILE, Results, progress
 
 PARTS = ("load", "curve", "mixed", "upkeep", "scale", "failover")
@@ -85,7 +85,7 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
     has_wide_cases = "load" in options.part or ("curve" in options.part and nodes == 1)
     has_upkeep = "upkeep" in options.part and nodes == 1
     names = [name for name in options.peers if has_wide_cases or (("mixed" in options.part or has_upkeep) and name in mixed.PEERS)]
-    names = [name for name in names if name not in MINIMAL_PEERS or nodes == 1]
+    names = [name for name in names if nodes in MINIMAL_PEERS.get(name, (nodes,))]
     if not names:
         return
     tools.load_generator()
@@ -107,14 +107,13 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
             upkeep.run(results, clusters, options.quick)
         if not has_wide_cases:
             return
-        clusters = [peer for peer in clusters if peer.name != HAND_OFF]
         # Last, because even idle partitions cost CPU, which would count against the cases above.
         for peer in clusters:
             load.create_wide_topic(peer, options.quick)
         for _ in rounds:
             load.wide_round(results, clusters, sizes)
         if "curve" in options.part and nodes == 1:
-            curve.run(results, clusters, options.quick)
+            curve.run(results, [peer for peer in clusters if peer.name not in MINIMAL_PEERS or peer.name == MINIMAL], options.quick)
 
 
 def measure_scale(options: argparse.Namespace, results: Results, folder: Path) -> None:

@@ -58,6 +58,14 @@ def rewrite(path: Path, pieces: int, keep_one_in: int) -> None:
                 os.fdatasync(copy.fileno())
 
 
+def copy(path: Path, target: Path) -> None:
+    """Syncs after each MiB, as a follower does after each fetch."""
+    with path.open("rb", buffering=0) as source, target.open("wb", buffering=0) as file:
+        while block := source.read(MIB):
+            file.write(block)
+            os.fdatasync(file.fileno())
+
+
 def evict(paths: Iterable[Path]) -> None:
     """Removes these files from the page cache."""
     os.sync()

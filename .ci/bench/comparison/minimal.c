@@ -1,13 +1,20 @@
 /* The least that a durable broker can do for a load generator. It shows which limits are those of the machine and the client. peers.py runs it.
  *
- *   minimal PORT FOLDER                A thread for each connection, which also syncs small commits.
- *   minimal PORT FOLDER hand-off       One thread for all sockets, which never syncs: each commit goes to another thread and back, as in klamm.
- *   minimal PORT FOLDER tls PEM_FILE   As the first, with TLS and a SASL exchange that checks nothing.
+ *   minimal PORT FOLDER [OPTION...]
+ *
+ *   hand-off      One thread for all sockets, which never syncs: each commit goes to another thread and back, as in klamm.
+ *                 Otherwise each connection has a thread, which also syncs small commits.
+ *   files         A file for each partition, as in Kafka's layout. A commit syncs those that have changed, concurrently.
+ *   replicas      Each commit also goes through TCP to two threads, which write and sync files of their own.
+ *   no-sync       Nothing is synced.
+ *   tls=PEM_FILE  TLS, and a SASL exchange that checks nothing.
  *
  * It acknowledges and serves a batch once that is synced. All partitions of a topic share one file, FOLDER/TOPIC-PARTITIONS/0.log, which the
  * caller creates. It verifies no checksum or sequence, never recovers, and expects one producer and one consumer per topic at a time. */
 #define _GNU_SOURCE
+#include <aio.h>
 #include <arpa/inet.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <glob.h>
 #include <netinet/tcp.h>
@@ -21,20 +28,23 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/eventfd.h>
+#include <sys/sendfile.h>
 #include <time.h>
 #include <unistd.h>
 
 enum { PRODUCE = 0, FETCH = 1, LIST_OFFSETS = 2, METADATA = 3, SASL_HANDSHAKE = 17, API_VERSIONS = 18, INIT_PRODUCER_ID = 22, SASL_AUTHENTICATE = 36 };
 enum { NAME_BYTES = 256, PAGE = 4096, REQUEST_BYTES_MAX = 16 << 20, READ_BYTES = 256 << 10 };
-enum { SMALL_COMMIT_BYTES = 64 << 10, PREWRITE_BYTES = 256 << 10 };
+enum { SMALL_COMMIT_BYTES = 64 << 10, PREWRITE_BYTES = 256 << 10, FOLLOWERS = 2 };
 enum { BATCH_HEADER_BYTES = 61, RECORD_COUNT_AT = 57, EARLIEST = -2 };
 
 struct buffer { unsigned char *bytes; long size, capacity; };
 struct input { unsigned char *at, *end; };
 /* The lock covers sending, and all use of `tls`. */
 struct connection { int socket; SSL *tls; pthread_mutex_t lock; struct buffer received, out; };
-struct batch { long end_offset, position, size; };
-struct partition { struct buffer batches; long end_offset; };
+/* `position` counts the bytes of the whole topic, and `at` those of the batch's file. */
+struct batch { long end_offset, position, at, size; };
+struct partition { struct buffer batches; long end_offset, written; int file; bool is_dirty; };
+struct follower { int socket, file; };
 /* Requests or responses that wait for a commit. */
 struct waiting { struct connection *connection; struct buffer content; };
 
@@ -43,6 +53,9 @@ struct topic {
     struct topic *next;
     int file, partition_count;
     struct partition *partitions;
+    /* With `files`: the syncs of a commit. With `replicas`: the sockets to the followers. */
+    struct aiocb *syncs;
+    int followers[FOLLOWERS];
     /* Held except during a sync. */
     pthread_mutex_t lock;
     pthread_cond_t is_sync_wanted;
@@ -53,6 +66,7 @@ struct topic {
 };
 
 static int port;
+static bool has_files, has_replicas, has_syncs = true;
 static SSL_CTX *tls;
 /* With a hand-off, the eventfd that announces a commit to the thread of the sockets. */
 static int committed;
@@ -165,7 +179,7 @@ static bool read_batches(struct topic *topic, struct partition *partition, long 
     for (; at < count && batches[at].position < topic->synced; at++) {
         long size = batches[at].size;
         if (out->size > start && out->size - start + size > max_bytes) break;
-        check(pread(topic->file, extend(out, size), size, batches[at].position) == size, "pread");
+        check(pread(partition->file, extend(out, size), size, batches[at].at) == size, "pread");
     }
     end_part(out, start);
     return out->size > start;
@@ -194,22 +208,59 @@ static void answer_fetch(struct topic *topic, bool may_be_empty) {
 }
 
 /* Small commits then change no file system metadata. Writing page by page keeps the folios small. */
-static void prewrite(struct topic *topic) {
+static void prewrite(int file, long synced, long written, long *prewritten) {
     static const char zeros[PAGE];
-    long at = (topic->written / PAGE + 1) * PAGE;
-    for (topic->prewritten = at + PREWRITE_BYTES; at < topic->prewritten; at += PAGE)
-        check(pwrite(topic->file, zeros, PAGE, at) == PAGE, "pwrite");
+    if (!has_syncs || written - synced > SMALL_COMMIT_BYTES || written <= *prewritten) return;
+    long at = (written / PAGE + 1) * PAGE;
+    for (*prewritten = at + PREWRITE_BYTES; at < *prewritten; at += PAGE) check(pwrite(file, zeros, PAGE, at) == PAGE, "pwrite");
+}
+
+static void sync_file(int file) { check(!has_syncs || !fdatasync(file), "fdatasync"); }
+
+/* A commit arrives as the position of its end, and then its bytes. */
+static void *follow(void *argument) {
+    struct follower *follower = argument;
+    struct buffer bytes = {0};
+    for (long synced = 0, written, prewritten = 0;; synced = written, bytes.size = 0) {
+        check(recv(follower->socket, &written, sizeof written, MSG_WAITALL) == sizeof written, "recv");
+        check(recv(follower->socket, extend(&bytes, written - synced), written - synced, MSG_WAITALL) == written - synced, "recv");
+        check(pwrite(follower->file, bytes.bytes, bytes.size, synced) == bytes.size, "pwrite");
+        prewrite(follower->file, synced, written, &prewritten);
+        sync_file(follower->file);
+        check(send(follower->socket, "", 1, 0) == 1, "send");
+    }
+    return NULL;
+}
+
+static void sync_topic(struct topic *topic, long written, int sync_count) {
+    for (int i = 0; has_replicas && i < FOLLOWERS; i++) {
+        check(send(topic->followers[i], &written, sizeof written, MSG_MORE) == sizeof written, "send");
+        for (off_t at = topic->synced; at < written;) check(sendfile(topic->followers[i], topic->file, &at, written - at) > 0, "sendfile");
+    }
+    for (int i = 1; i < sync_count; i++) check(!aio_fsync(O_DSYNC, &topic->syncs[i]), "aio_fsync");
+    sync_file(sync_count ? topic->syncs[0].aio_fildes : topic->file);
+    for (int i = 1; i < sync_count; i++) {
+        const struct aiocb *sync = &topic->syncs[i];
+        while (aio_error(sync) == EINPROGRESS) aio_suspend(&sync, 1, NULL);
+        check(!aio_return(&topic->syncs[i]), "aio_fsync");
+    }
+    for (int i = 0; has_replicas && i < FOLLOWERS; i++) check(recv(topic->followers[i], &(char){0}, 1, 0) == 1, "recv");
 }
 
 static void commit(struct topic *topic) {
     long written = topic->written;
-    if (written - topic->synced <= SMALL_COMMIT_BYTES && written > topic->prewritten) prewrite(topic);
+    int sync_count = 0;
+    if (!has_files) prewrite(topic->file, topic->synced, written, &topic->prewritten);
+    for (int i = 0; has_files && i < topic->partition_count; i++) {
+        if (topic->partitions[i].is_dirty) topic->syncs[sync_count++] = (struct aiocb){.aio_fildes = topic->partitions[i].file};
+        topic->partitions[i].is_dirty = false;
+    }
     struct waiting acks = topic->acks;
     topic->acks.content = topic->syncing_acks;
     topic->syncing_acks = acks.content;
     topic->is_syncing = true;
     pthread_mutex_unlock(&topic->lock);
-    check(!fdatasync(topic->file), "fdatasync");
+    sync_topic(topic, written, sync_count);
     if (!committed) send_all(acks.connection, &topic->syncing_acks);
     pthread_mutex_lock(&topic->lock);
     topic->synced = written;
@@ -237,6 +288,38 @@ static void *commit_forever(void *argument) {
 
 /* Requests */
 
+/* Port 0 is any free one. Connections inherit TCP_NODELAY. */
+static int listen_at(int port_number) {
+    int listener = socket(AF_INET, SOCK_STREAM, 0), yes = 1;
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(port_number), .sin_addr = {htonl(INADDR_LOOPBACK)}};
+    setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &yes, sizeof yes);
+    setsockopt(listener, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
+    check(!bind(listener, (struct sockaddr *)&address, sizeof address) && !listen(listener, 64), "listen");
+    return listener;
+}
+
+static int create_beside(const char *first, int number) {
+    char path[2 * NAME_BYTES];
+    snprintf(path, sizeof path, "%.*s/%d.log", (int)(strrchr(first, '/') - first), first, number);
+    int file = open(path, O_RDWR | O_CREAT, 0600);
+    check(file >= 0, "open");
+    return file;
+}
+
+/* Returns the leader's socket. */
+static int start_follower(int file) {
+    struct sockaddr address;
+    struct follower *follower = malloc(sizeof *follower);
+    int listener = listen_at(0), client = socket(AF_INET, SOCK_STREAM, 0), yes = 1;
+    setsockopt(client, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
+    check(follower && !getsockname(listener, &address, &(socklen_t){sizeof address}) && !connect(client, &address, sizeof address), "connect");
+    *follower = (struct follower){client, file};
+    spawn(follow, follower);
+    int leader = accept(listener, NULL, NULL);
+    close(listener);
+    return leader;
+}
+
 static struct topic *open_topic(const char *name) {
     char pattern[NAME_BYTES + 16];
     glob_t found;
@@ -249,6 +332,9 @@ static struct topic *open_topic(const char *name) {
     topic->partition_count = atoi(strrchr(found.gl_pathv[0], '-') + 1);
     check((topic->partitions = calloc(topic->partition_count, sizeof *topic->partitions)), "calloc");
     check((topic->file = open(found.gl_pathv[0], O_RDWR)) >= 0, "open");
+    check((topic->syncs = calloc(topic->partition_count, sizeof *topic->syncs)), "calloc");
+    for (int i = 0; i < topic->partition_count; i++) topic->partitions[i].file = has_files ? create_beside(found.gl_pathv[0], i) : topic->file;
+    for (int i = 0; has_replicas && i < FOLLOWERS; i++) topic->followers[i] = start_follower(create_beside(found.gl_pathv[0], 1 + i));
     globfree(&found);
     spawn(commit_forever, topic);
     return topics = topic;
@@ -281,9 +367,10 @@ static void append(struct topic *topic, struct input *in, struct buffer *out) {
     put(out, 8, partition->end_offset), put(out, 8, -1);
     set(batch, 8, partition->end_offset);
     partition->end_offset += peek_count((struct input){batch + RECORD_COUNT_AT, batch + size});
-    *(struct batch *)extend(&partition->batches, sizeof(struct batch)) = (struct batch){partition->end_offset, topic->written, size};
-    check(pwrite(topic->file, batch, size, topic->written) == size, "pwrite");
-    topic->written += size;
+    long at = has_files ? partition->written : topic->written;
+    *(struct batch *)extend(&partition->batches, sizeof(struct batch)) = (struct batch){partition->end_offset, topic->written, at, size};
+    check(pwrite(partition->file, batch, size, at) == size, "pwrite");
+    topic->written += size, partition->written += size, partition->is_dirty = true;
 }
 
 static void produce(struct topic *topic, struct input *in, struct buffer *out) {
@@ -473,20 +560,22 @@ static void use_tls(const char *path) {
 }
 
 int main(int argc, char **argv) {
-    bool has_hand_off = argc == 4 && !strcmp(argv[3], "hand-off"), has_tls = argc == 5 && !strcmp(argv[3], "tls");
-    if (argc != 3 && !has_hand_off && !has_tls) {
-        fputs("usage: minimal PORT FOLDER [hand-off | tls PEM_FILE]\n", stderr);
+    bool has_hand_off = false, is_valid = argc >= 3;
+    for (int i = 3; i < argc; i++) {
+        if (!strcmp(argv[i], "hand-off")) has_hand_off = true;
+        else if (!strcmp(argv[i], "files")) has_files = true;
+        else if (!strcmp(argv[i], "replicas")) has_replicas = true;
+        else if (!strcmp(argv[i], "no-sync")) has_syncs = false;
+        else if (!strncmp(argv[i], "tls=", 4)) use_tls(argv[i] + 4);
+        else is_valid = false;
+    }
+    if (!is_valid || (tls && has_hand_off) || (has_files && (has_replicas || !has_syncs))) {
+        fputs("usage: minimal PORT FOLDER [hand-off | tls=PEM_FILE] [files | [replicas] [no-sync]]\n", stderr);
         return 2;
     }
-    if (has_tls) use_tls(argv[4]);
     signal(SIGPIPE, SIG_IGN);
     check(!chdir(argv[2]), argv[2]);
-    int listener = socket(AF_INET, SOCK_STREAM, 0), yes = 1;
-    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(port = atoi(argv[1])), .sin_addr = {htonl(INADDR_LOOPBACK)}};
-    /* Connections inherit TCP_NODELAY. */
-    setsockopt(listener, SOL_SOCKET, SO_REUSEADDR, &yes, sizeof yes);
-    setsockopt(listener, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
-    check(!bind(listener, (struct sockaddr *)&address, sizeof address) && !listen(listener, 64), "listen");
+    int listener = listen_at(port = atoi(argv[1]));
     puts("ready");
     fflush(stdout);
     if (has_hand_off) serve_all(listener);

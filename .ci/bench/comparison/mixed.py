@@ -126,8 +126,18 @@ def rewrite(peer: Peer, size: int) -> Figures:
         return during(peer, partial(disk.rewrite, path, SEGMENTS, RECORDS_PER_KEY))
 
 
+def copy(peer: Peer, size: int) -> Figures:
+    """The I/O of `replica_rebuild` for minimal.c, whose replicas are fixed."""
+    with peer.topic("copied", [[1]]) as topic:
+        client.fill(peer, topic, size // KIB)
+        path = peer.segments(topic, 1)[0]
+        return during(peer, partial(disk.copy, path, path.with_name("copy.log")))
+
+
 def replica_rebuild(peer: Peer, size: int) -> Figures:
     """Adds node 3 to a partition on nodes 1 and 2, without a throttle, and measures until it is in the ISR."""
+    if peer.name == MINIMAL:
+        return copy(peer, size)
     with peer.topic("rebuilt", [[1, 2]]) as topic:
         client.fill(peer, topic, size // KIB)
 

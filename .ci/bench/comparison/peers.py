@@ -14,8 +14,11 @@ from harness import CheckError, Settings, accepted, require, retry
 from . import usage
 from .tools import HERE, compiled
 
-FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL, HAND_OFF = "fsync", "page-cache", "old", "kafka", "minimal", "hand-off"
-MINIMAL_PEERS = (MINIMAL, HAND_OFF)
+FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL = "fsync", "page-cache", "old", "kafka", "minimal"
+# Options of minimal.c.
+HAND_OFF, FILES, NO_SYNC = "hand-off", "files", "no-sync"
+# The cluster sizes at which each is measured.
+MINIMAL_PEERS = {MINIMAL: (1, 3), HAND_OFF: (1,), FILES: (1,), NO_SYNC: (3,)}
 # In the order of the report.
 TITLES = {
     FSYNC: "klamm (default, fsync)",
@@ -24,6 +27,8 @@ TITLES = {
     KAFKA: "Kafka",
     MINIMAL: "minimal.c",
     HAND_OFF: "minimal.c, hand-off",
+    FILES: "minimal.c, files",
+    NO_SYNC: "minimal.c, no sync",
 }
 PARTITIONS, WIDE_PARTITIONS = 6, 1000
 # The server.properties of Kafka's distribution, where it differs from the defaults. The last key lets topic deletion work from the start.
@@ -89,8 +94,9 @@ class MinimalPeer(Peer):
     """One process of minimal.c. Its topics are files, and it serves only librdkafka and franz-go."""
 
     def __init__(self, name: str, binary: Path, folder: Path, port: int, count: int) -> None:
-        self.arguments = [HAND_OFF] if name == HAND_OFF else []
-        super().__init__(name, binary, folder, port, count)
+        super().__init__(name, binary, folder, port, 1)
+        self.count = count
+        self.arguments = ([] if name == MINIMAL else [name]) + (["replicas"] if count > 1 else [])
 
     def format(self, n: int, *_: str) -> None:
         self.data(n).mkdir()
@@ -109,10 +115,11 @@ class MinimalPeer(Peer):
         (folder / "0.log").touch()
 
     def delete(self, topic: str) -> None:
-        for path in self.segments(topic, 1):
+        paths = self.segments(topic, 1)
+        for path in paths:
             # The process keeps it open.
             os.truncate(path, 0)
-            shutil.rmtree(path.parent)
+        shutil.rmtree(paths[0].parent)
 
 
 @contextlib.contextmanager
