@@ -254,7 +254,7 @@ impl ReplicaManager {
         for (folder, id) in std::mem::take(&mut self.provisioning.unresolved) {
             let Some(spec) = ReplicaSpec::assigned(cx, image, id, None).filter(|_| !self.table.contains_key(&id)) else { continue };
             for (dir, found) in self.storage.claim(&folder) {
-                // An empty log has no durable bound to verify its topic id against, and nothing to keep the replica offline for.
+                // An empty log may have no durable bound to verify its topic id against, and nothing to keep the replica offline for.
                 let is_empty = found.state.as_ref().is_ok_and(|log| log.end == Offset::ZERO);
                 self.dispose_of_stray(cx, image, dir, found, has_snapshot || is_empty);
             }

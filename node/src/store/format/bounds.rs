@@ -101,9 +101,16 @@ impl Bounds {
         self.update(folder, |bound| (bound.end, bound.epoch) = (bound.end, bound.epoch).max((end, epoch))).await
     }
 
-    /// Starts to track a new log. Nothing is written until its bound changes.
+    /// Starts to track a log that has no record. Nothing is written until its bound changes.
     pub(crate) fn track(&self, folder: &str, bound: Bound) {
         lock(&self.state).bounds.insert(folder.to_owned(), bound);
+    }
+
+    /// Writes the bound of a new log, without a sync.
+    pub(crate) async fn add(&self, folder: &str, bound: Bound) -> io::Result<()> {
+        let _turn = self.writing.acquire().await;
+        self.track(folder, bound);
+        self.write(folder, bound).await
     }
 
     /// Changes the bound of a log and writes it, without a sync.

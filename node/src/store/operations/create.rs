@@ -32,8 +32,10 @@ pub(crate) async fn create(log: &Log, topic: Uuid, predecessor: Option<Arc<Log>>
         let _ = remove_folder(&log.dir.fs, &hidden).await;
     }
     made?;
+    // The bound has the only checked copy of the topic id, so it must be durable before any record is.
+    log.dir.bounds.add(&log.folder, Bound::empty(topic, Offset::ZERO)).await.map_err(|error| log.dir.bounds_failed(&error))?;
+    log.dir.flush_bounds().await?;
     log.register_files();
-    log.dir.bounds.track(&log.folder, Bound::empty(topic, Offset::ZERO));
     log.state().open(Segments::empty());
     // Most of many thousands of logs stay idle.
     log.shrink_queue();

@@ -323,9 +323,26 @@ fn corrupt_checkpoints_and_topic_ids_lose_nothing() {
 }
 
 #[test]
+fn a_log_that_was_never_synced_keeps_its_topic_id() {
+    for power in [false, true] {
+        let mut node = Node::empty("t-0");
+        node.append(0);
+        node.crash(power);
+        node.disk.edit("t-0/partition.metadata", |bytes| bytes[25] = b'x');
+        assert_eq!(node.start().topic, TOPIC, "power loss: {power}");
+    }
+}
+
+#[test]
 fn a_full_disk_only_delays_the_bound() {
     passes!("a durable bound does not fit the disk");
-    let mut node = Node::empty("t-0");
+    let mut node = Node::empty("u-0");
+    // There is room for a topic id, but not for a bound.
+    let used = node.disk.used();
+    node.disk.faults(|faults| faults.capacity = Some(used + 100));
+    node.log = LogId(1);
+    node.ask(StoreOp::Create { log: node.log, dir: DIR, name: "t-0".to_owned(), topic: TOPIC });
+    node.disk.faults(|faults| faults.capacity = None);
     node.append(0);
     node.disk.faults(|faults| faults.capacity = Some(0));
     assert_eq!(node.ask(StoreOp::Sync { log: node.log }), Stored::Synced { end: Offset(10) });
