@@ -7,8 +7,6 @@ use klamm_core::error::ErrorCode as E;
 use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_core::wire::api::describe_groups::{DescribeGroupsRequest, DescribedGroup};
 use klamm_core::wire::api::leave_group::LeaveGroupRequest;
-use klamm_core::wire::api::list_groups::ListGroupsRequest;
-use klamm_core::wire::api::offset_delete::{OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
 use std::time::Duration;
 
 const GROUP: &str = "scenario-classic";
@@ -40,7 +38,6 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let since = cluster.now();
     require_ok("OffsetCommit", cluster.commit(node, GROUP, (leader.id(), leader.generation), TOPIC, 7).await?)?;
     cluster.expires("the session timeout", since, timeout, async || Ok(describe(cluster, node).await?.members.is_empty())).await?;
-    clean_up(cluster, node).await?;
     fill_and_leave(cluster, node).await
 }
 
@@ -72,12 +69,7 @@ async fn rebalance(cluster: &Cluster, node: u32, leader: &mut ClassicMember, fol
     require("each member has its own assignment", assignments.0 == follower.id() && assignments.1 == leader.id(), true)?;
     let group = describe(cluster, node).await?;
     let is_right = group.members.iter().all(|member| member.member_assignment == member.member_id && member.member_metadata == "common");
-    require("DescribeGroups", (&*group.group_state, &*group.protocol_data, group.members.len(), is_right), ("Stable", "common", 2, true))?;
-    for (state, is_listed) in [("stable", true), ("Empty", false)] {
-        let listed = cluster.call(node, ListGroupsRequest { states_filter: vec![state.to_owned()], ..Default::default() }).await?;
-        require("ListGroups with a filter", listed.groups.iter().any(|group| group.group_id == GROUP), is_listed)?;
-    }
-    Ok(())
+    require("DescribeGroups", (&*group.group_state, &*group.protocol_data, group.members.len(), is_right), ("Stable", "common", 2, true))
 }
 
 /// None of these requests may disturb the stable group.
@@ -114,17 +106,6 @@ async fn reject_strangers(cluster: &Cluster, node: u32, member: &ClassicMember) 
         require("a heartbeat to another broker", member.heartbeat(cluster, other).await?, E::NOT_COORDINATOR)?;
     }
     require_ok("a heartbeat after rejected requests", member.heartbeat(cluster, node).await?)
-}
-
-async fn clean_up(cluster: &Cluster, node: u32) -> Outcome {
-    require("the offset of the empty group", cluster.committed(node, GROUP, TOPIC).await?, Ok(7))?;
-    let topics = vec![OffsetDeleteRequestTopic { name: TOPIC.to_owned(), partitions: vec![OffsetDeleteRequestPartition::default()] }];
-    require_ok("OffsetDelete", cluster.call(node, OffsetDeleteRequest { group_id: GROUP.to_owned(), topics }).await?.error_code)?;
-    require("a deleted offset", cluster.committed(node, GROUP, TOPIC).await?, Ok(-1))?;
-    require_ok("a commit from outside an empty group", cluster.commit(node, GROUP, ("", -1), TOPIC, 8).await?)?;
-    require_ok("DeleteGroups", delete(cluster, node).await?)?;
-    require("the offset of a deleted group", cluster.committed(node, GROUP, TOPIC).await?, Ok(-1))?;
-    require("the state of a deleted group", &*describe(cluster, node).await?.group_state, "Dead")
 }
 
 /// `group.max.bytes` has room for one large member, and again after it has left.

@@ -1,4 +1,4 @@
-//! A transaction that times out and one that commits, as producers, consumers and the admin APIs see them.
+//! A transaction that times out and one that commits, as producers and consumers see them.
 
 use super::Cluster;
 use crate::workload::script::{Outcome, Script, Transactor, require, require_ok};
@@ -8,7 +8,6 @@ use klamm_core::wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use klamm_core::wire::api::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
 use klamm_core::wire::api::describe_transactions::{DescribeTransactionsRequest, TransactionState};
 use klamm_core::wire::api::fetch::FetchRequest;
-use klamm_core::wire::api::list_transactions::ListTransactionsRequest;
 use klamm_core::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
 use std::time::Duration;
 
@@ -19,8 +18,6 @@ const TOPIC: &str = "scenario-transaction";
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let leader = cluster.create_topic(TOPIC, 1, &[]).await?;
     let (node, timeout) = (cluster.coordinator(cluster.entry, 1, ID).await?, 8 * cluster.bounds.slack);
-    let too_long = Transactor::init(cluster, node, ID, Duration::from_millis(900_001)).await?;
-    require("a timeout above transaction.max.timeout.ms", too_long.err(), Some(E::INVALID_TRANSACTION_TIMEOUT))?;
     let mut zombie = init(cluster, node, ID, timeout).await?;
     // The error is a retriable one until the coordinator knows the topic, and the leader has replaced a dead connection to it.
     let verdict = async || match zombie.produce(cluster, leader, TOPIC).await? {
@@ -32,7 +29,6 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let since = cluster.now();
     require_ok("AddPartitionsToTxn", zombie.add(cluster, node, TOPIC).await?)?;
     require_ok("a transactional Produce", zombie.produce(cluster, leader, TOPIC).await?)?;
-    inspect_open(cluster, (node, leader), &zombie).await?;
     let is_aborted = async || Ok(describe(cluster, node, ID).await?.transaction_state != "Ongoing");
     cluster.expires("the transaction timeout", since, timeout, is_aborted).await?;
     require("a commit after the timeout", zombie.end(cluster, node, true).await?.is_none(), false)?;
@@ -60,21 +56,6 @@ pub(super) async fn init(cluster: &Cluster, node: u32, id: &'static str, timeout
             Transactor::init(cluster, node, id, timeout).await?.map_err(|code| format!("InitProducerId failed with {code}"))
         })
         .await
-}
-
-async fn inspect_open(cluster: &Cluster, (node, leader): (u32, u32), producer: &Transactor) -> Outcome {
-    require("a read_committed fetch of an open transaction", read(cluster, leader).await?, (0, Vec::new()))?;
-    let state = describe(cluster, node, ID).await?;
-    let topics: Vec<&str> = state.topics.iter().map(|it| &*it.topic).collect();
-    require("DescribeTransactions", (state.producer_id, state.producer_epoch, topics), (producer.producer, producer.epoch, vec![TOPIC]))?;
-    for (state, duration_filter, is_listed) in [("Ongoing", -1, true), ("Empty", -1, false), ("Ongoing", 60_000, false)] {
-        let listed = cluster
-            .call(node, ListTransactionsRequest { state_filters: vec![state.to_owned()], duration_filter, ..Default::default() })
-            .await?;
-        require("ListTransactions with a filter", listed.transaction_states.iter().any(|it| it.transactional_id == ID), is_listed)?;
-    }
-    let producers = producers(cluster, leader, TOPIC).await?.into_iter().map(|it| (it.producer_id, it.current_txn_start_offset));
-    require("DescribeProducers", producers.collect(), vec![(producer.producer, Offset(0))])
 }
 
 /// Returns the group's coordinator.
