@@ -590,10 +590,19 @@ pub(super) fn with_lost_second_disks(mut faults: Vec<(u64, Fault)>, rng: &mut Rn
     faults
 }
 
-/// Removes the faults that cannot be combined with a lost disk. A broker gives up a replica that it cannot read, in favor of one that the controller may
-/// not know to be lost yet. And the lost disk may have had the only intact copy of a corrupt batch.
+/// The lost disk may have had the only intact copy of a corrupt batch.
 pub(super) fn beside_wipes(faults: &mut Vec<(u64, Fault)>) {
-    faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_) | Fault::Rot { .. }));
+    faults.retain(|(_, fault)| !matches!(fault, Fault::Rot { .. }));
+    shorten_read_errors(faults);
+}
+
+/// A read that fails in all three attempts counts as corruption, and so as the loss of that copy.
+pub(super) fn shorten_read_errors(faults: &mut [(u64, Fault)]) {
+    for (_, fault) in faults {
+        if let Fault::FailReads(count) = fault {
+            *count = (*count).min(2);
+        }
+    }
 }
 
 fn of_cluster(kind: u32, durability: Durability, rng: &mut Rng) -> Fault {

@@ -31,7 +31,8 @@ pub(super) fn with(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &
 /// In page-cache mode one machine loses its power, and nothing else destroys a copy (KIP-966: fewer than `min.insync.replicas` lose data). In half of
 /// these runs all processes are killed just before.
 pub(super) fn losing_one(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
-    faults.retain(|(_, fault)| !fault.takes_a_disk() && !matches!(fault, Fault::FailReads(_)));
+    faults.retain(|(_, fault)| !fault.takes_a_disk());
+    super::fault::shorten_read_errors(&mut faults);
     let (at, after, down) = (rng.random_range(4 * SECOND..LOAD - 2 * SECOND), rng.random_range(0..200), rng.random_range(MS..2 * SECOND));
     faults.push((at, Fault::PowerLoss { after, down }));
     faults.extend(rng.random_bool(0.5).then_some((at - 1, Fault::KillMany { all: true, power: false, down: SECOND })));

@@ -249,7 +249,7 @@ impl Runner {
         let sights = self.sights().await;
         let mut is_unsure = sights.0.len() < self.states.len();
         for disk in self.states.values().flat_map(|state| state.host.disks()) {
-            disk.faults(|faults| is_unsure |= faults.broken || faults.failing_reads > 0);
+            disk.faults(|faults| is_unsure |= faults.broken || faults.failing_reads > 2);
         }
         let mut spare: Vec<u32> = if matches!(fault, Fault::WipeVoter { .. }) {
             self.plan.voters().filter(|node| sights.can_spare_voter(nodes::owner(*node).node, &self.book.borrow().disks)).collect()

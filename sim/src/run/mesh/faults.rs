@@ -366,7 +366,7 @@ impl Runner {
     fn can_spare(&mut self, node: u32) -> bool {
         let others = self.plan.brokers().filter(|other| *other != node).flat_map(|other| self.mesh.node(other).disks());
         let mut fails = false;
-        others.for_each(|disk| disk.faults(|faults| fails |= faults.broken || faults.failing_reads > 0));
+        others.for_each(|disk| disk.faults(|faults| fails |= faults.broken || faults.failing_reads > 2));
         !fails && self.mesh.oracle().can_spare(node)
     }
 
