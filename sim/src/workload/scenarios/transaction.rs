@@ -74,8 +74,16 @@ async fn commit_offset(cluster: &Cluster, node: u32, producer: &Transactor) -> O
         ..Default::default()
     };
     let of_group = cluster.coordinator(cluster.entry, 0, GROUP).await?;
-    let results = cluster.call(of_group, request).await?.topics.into_iter().flat_map(|topic| topic.partitions);
-    require("TxnOffsetCommit", results.map(|it| it.error_code).collect(), vec![E::NONE]).map(|()| of_group)
+    let commit = async || -> Outcome<Vec<E>> {
+        let results = cluster.call(of_group, request.clone()).await?.topics.into_iter().flat_map(|topic| topic.partitions);
+        Ok(results.map(|it| it.error_code).collect())
+    };
+    let mut codes = commit().await?;
+    // A power loss can have left the connection between the two coordinators half-open. Its next use fails, and replaces it.
+    if codes == [E::COORDINATOR_LOAD_IN_PROGRESS] && of_group != node {
+        codes = commit().await?;
+    }
+    require("TxnOffsetCommit", codes, vec![E::NONE]).map(|()| of_group)
 }
 
 /// The last stable offset, and the producers of the aborted transactions.
