@@ -596,11 +596,13 @@ pub(super) fn beside_wipes(faults: &mut Vec<(u64, Fault)>) {
     shorten_read_errors(faults);
 }
 
-/// A read that fails in all three attempts counts as corruption, and so as the loss of that copy.
+/// The store retries a read this often. One more error counts as corruption, and so as the loss of that copy.
+pub(crate) const READ_RETRIES: u32 = 2;
+
 pub(super) fn shorten_read_errors(faults: &mut [(u64, Fault)]) {
     for (_, fault) in faults {
         if let Fault::FailReads(count) = fault {
-            *count = (*count).min(2);
+            *count = (*count).min(READ_RETRIES);
         }
     }
 }

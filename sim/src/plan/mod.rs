@@ -6,7 +6,7 @@ mod compaction;
 pub mod current;
 mod delays;
 mod describe;
-mod fault;
+pub(crate) mod fault;
 mod fetchers;
 mod group;
 pub(crate) mod limits;

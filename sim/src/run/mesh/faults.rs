@@ -3,6 +3,7 @@
 use super::{Alarm, NodeState, Runner, formatted, with_second};
 use crate::cluster::mesh::{Garble, TriggeredCrash};
 use crate::plan::current::Fault;
+use crate::plan::fault::READ_RETRIES;
 use crate::plan::{NODE, SECOND, nodes};
 use crate::random::Random as _;
 use crate::run::injection::{self, ROLLING_PAUSE, Relay};
@@ -366,7 +367,7 @@ impl Runner {
     fn can_spare(&mut self, node: u32) -> bool {
         let others = self.plan.brokers().filter(|other| *other != node).flat_map(|other| self.mesh.node(other).disks());
         let mut fails = false;
-        others.for_each(|disk| disk.faults(|faults| fails |= faults.broken || faults.failing_reads > 2));
+        others.for_each(|disk| disk.faults(|faults| fails |= faults.broken || faults.failing_reads > READ_RETRIES));
         !fails && self.mesh.oracle().can_spare(node)
     }
 

@@ -38,6 +38,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let since = cluster.now();
     require_ok("OffsetCommit", cluster.commit(node, GROUP, (leader.id(), leader.generation), TOPIC, 7).await?)?;
     cluster.expires("the session timeout", since, timeout, async || Ok(describe(cluster, node).await?.members.is_empty())).await?;
+    require("the offset of the empty group", cluster.committed(node, GROUP, TOPIC).await?, Ok(7))?;
     fill_and_leave(cluster, node).await
 }
 

@@ -31,11 +31,13 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     require("batches of a fetch that waited for an append", batches.len(), 1)?;
     cluster.took("a fetch that waited for an append", since, wait / 4, cluster.bounds.request)?;
 
-    let Some(slots) = cluster.plan.fetch_sessions else { return Ok(()) };
-    // A consumer's new session never evicts one that was just used.
-    let mut opened = 0;
-    for _ in 0..slots + 2 {
+    // The specification lets a broker decline any session. A consumer's new session never evicts one that was just used.
+    let (slots, mut opened) = (cluster.plan.fetch_sessions, 0);
+    for _ in 0..slots.map_or(1, |slots| slots + 2) {
         opened += u32::from(cluster.call(leader, FetchRequest { session_epoch: 0, ..at(2) }).await?.session_id != 0);
     }
-    require("the sessions fit into max.incremental.fetch.session.cache.slots", opened <= slots, true)
+    match slots {
+        Some(slots) => require("the sessions fit into max.incremental.fetch.session.cache.slots", opened <= slots, true),
+        None => require("the sessions that were opened", opened, 1),
+    }
 }
