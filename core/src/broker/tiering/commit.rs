@@ -151,12 +151,17 @@ impl Tiering {
             cx.warn(format!("{}: replacing the uploaded records from offset {at} to {} with newer local ones", log.name(), manifest.end()));
             manifest.truncate(at);
         }
-        if manifest.end() < log.start() {
+        // A replica may delete records before it learns that the topic is tiered, and after another has written the first manifest.
+        let is_empty = manifest.start() == manifest.end() && Some(origin) == altered_here;
+        let start = if is_empty { log.start() } else { Offset::ZERO };
+        if manifest.end() < start {
+            cx.warn(format!("{}: offsets {} to {start} were deleted before they were uploaded", log.name(), manifest.end()));
+        } else if manifest.end() < log.start() {
             cx.error(format!("{}: offsets {} to {} are neither local nor in the bucket", log.name(), manifest.end(), log.start()));
         }
         replicas.set_manifest(cx, id, dir, manifest);
         // Retention must free space in a bucket that takes no more segments.
-        Ok(replicas.manifest(id).map(|manifest| manifest.claim(epoch, replicas.wanted_start(id).unwrap_or_default())))
+        Ok(replicas.manifest(id).map(|manifest| manifest.claim(epoch, replicas.wanted_start(id).unwrap_or_default().max(start))))
     }
 
     /// Completes a commit. Returns the request that follows it, if any.
