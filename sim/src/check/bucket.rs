@@ -108,6 +108,7 @@ fn batches_of(objects: &Objects, dir: PartitionDir, segment: &RemoteSegment) -> 
 impl Oracle {
     /// Gives the run a bucket, if its plan has one.
     pub(crate) fn follow_bucket(&mut self, plan: &Plan, uploaded: Uploaded) {
+        plan.tiering.iter().for_each(|_| uploaded.add_bucket());
         let tiers = |knobs: TieringKnobs| Tiers {
             bucket: Bucket::new(plan.seed, knobs, Objects::default()),
             uploaded,

@@ -540,6 +540,8 @@ impl Oracle {
                 seen.logs.insert(partition.log, partition.id);
                 if let Some(start) = fingerprint.5.filter(|_| before.is_none_or(|before| before.5 != fingerprint.5)) {
                     self.reference.on_log_start(node, partition.id, start);
+                } else if before.is_none() {
+                    self.reference.on_local_start(node, partition.id, fingerprint.0);
                 }
                 // It may have led, learned what is committed, and stepped down within one event, and even have been elected in that one.
                 let led =

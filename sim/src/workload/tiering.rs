@@ -15,6 +15,7 @@ use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use klamm_core::wire::batch::Batch;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -25,11 +26,22 @@ type Ends = SortedMap<(String, PartitionIndex), Offset>;
 
 /// How far each partition has been uploaded. A fetch below that may have to wait for a download, and so return nothing.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Uploaded(Arc<Mutex<Ends>>);
+pub(crate) struct Uploaded {
+    ends: Arc<Mutex<Ends>>,
+    has_bucket: Arc<AtomicBool>,
+}
 
 impl Uploaded {
     fn lock(&self) -> MutexGuard<'_, Ends> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ends.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn add_bucket(&self) {
+        self.has_bucket.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_bucket(&self) -> bool {
+        self.has_bucket.load(Ordering::Relaxed)
     }
 
     pub(crate) fn end(&self, topic: &str, index: PartitionIndex) -> Offset {

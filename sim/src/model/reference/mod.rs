@@ -81,6 +81,13 @@ impl Reference {
         self.logs.set_start(self.now, node, id, start);
     }
 
+    /// A node has opened a tiered log, and serves its local records until it has the manifest. As in any log, a crash can have undone retention.
+    pub(crate) fn on_local_start(&mut self, node: u32, id: PartitionId, start: Offset) {
+        if start < *self.logs.starts(node, id, self.now + 1).start() {
+            self.on_log_start(node, id, start);
+        }
+    }
+
     /// The group, the topic, the partition and the offset of each commit that counts now.
     pub(crate) fn committed_offsets(&self) -> impl Iterator<Item = (&str, &str, PartitionIndex, Offset)> {
         self.groups.offsets()
