@@ -372,7 +372,7 @@ impl ReaderActor {
             // Only a leader that has loaded its manifest knows where a tiered log starts.
             let is_unknown = self.book.borrow().uploaded.has_bucket() && answer.log_start_offset == Offset::UNKNOWN;
             // Until then, it cannot tell records that were deleted before the topic was tiered from uploaded ones.
-            let may_be_deleted = is_unknown && self.options.retention;
+            let may_be_deleted = is_unknown && uploaded == 0 && self.options.retention;
             let (high, start) = (answer.high_watermark.0, if is_unknown { position.start } else { answer.log_start_offset.0 });
             // Retention takes effect before it is durable, and a new leader may not have seen a deletion: a log may begin earlier again.
             // A follower may have given up its copy, and fill it anew.
