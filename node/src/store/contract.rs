@@ -195,6 +195,7 @@ pub async fn suite<F: Fs + Clone>(mut fresh: impl FnMut(&str) -> F) {
     clean::whoever_cuts_or_deletes_waits_for_no_cleaning(&fresh("cleaning-ends")).await;
     clean::what_was_located_before_a_cleaning_is_read_there(&fresh("located")).await;
     clean::gaps_are_damage_unless_they_were_noted(&fresh("gaps")).await;
+    clean::a_run_of_raised_base_offsets_is_not_a_gap(&fresh("raised")).await;
     clean::a_segment_is_not_taken_for_a_former_one_of_its_name(&fresh("namesake-cut"), StoreOp::Truncate { log: LOG, to: Offset(0) }).await;
     clean::a_segment_is_not_taken_for_a_former_one_of_its_name(&fresh("namesake"), StoreOp::Restart { log: LOG, at: Offset(0) }).await;
     clean::no_epoch_is_taken_to_reach_across_a_gap(&fresh("gap-epochs")).await;

@@ -208,6 +208,20 @@ pub(super) async fn gaps_are_damage_unless_they_were_noted<F: Fs + Clone>(fs: &F
     assert_eq!(s.ask(StoreOp::Remove { dir: DIR, name: "t-0/x".into() }).await, Ok(Stored::Done));
 }
 
+pub(super) async fn a_run_of_raised_base_offsets_is_not_a_gap<F: Fs + Clone>(fs: &F) {
+    let mut s = Subject::first(fs).await;
+    let batches: Vec<Batch> = (20..60).step_by(2).map(keyed).collect();
+    let size = u64::from(batches[0].header().bytes);
+    assert_eq!(s.ask(StoreOp::Append { log: LOG, at: Offset(0), batches }).await, Ok(Stored::Appended { end: Offset(60) }));
+    s.sync(LOG).await;
+    let segment = fs.open("t-0/00000000000000000000.log", Open::Existing).await.expect("it was made");
+    for index in 1..20 {
+        segment.write_at(u64::from(index) * size + 7, &[Bytes::from(vec![21 + 2 * index])]).await.expect("written");
+        let read = s.ask(StoreOp::Load { log: LOG, from: Offset(22), until: ALL, max_bytes: 1 }).await;
+        assert!(matches!(read, Err(StoreFault::Damaged { .. })), "with {index} raised base offsets: {read:?}");
+    }
+}
+
 /// Seed 209945 of four nodes: a leader told that an epoch had lasted until the first batch that was left of the next, and a follower kept a record
 /// that was never committed.
 pub(super) async fn no_epoch_is_taken_to_reach_across_a_gap<F: Fs + Clone>(fs: &F) {

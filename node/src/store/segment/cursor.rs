@@ -15,7 +15,9 @@ use klamm_core::{mutant, probe};
 use std::sync::Arc;
 
 /// How many batches after an unrecorded gap must be in order. The base offsets of the first ones may be corrupt too.
-const SUCCESSORS: usize = 4;
+const SUCCESSORS: usize = 32;
+/// The comparison ends earlier, at this many further gaps, so that a sparse segment is not read many times over.
+const FURTHER_GAPS: usize = 4;
 
 /// What is known about a segment without reading it.
 #[derive(Clone, Debug)]
@@ -181,19 +183,30 @@ impl Cursor {
         self.layout.at(position).await.map_err(Unreadable::Io)
     }
 
+    /// Whether the successors leave room for the batch where it claims to be. Raised base offsets end in an overlap, of at most the
+    /// offsets that they have skipped.
     async fn fits_after_gap(&mut self, header: &BatchHeader) -> Result<bool, Unreadable> {
         self.check_previous().await?;
         let (mut position, mut end) = (self.position + u64::from(header.bytes), header.next_offset());
-        if self.recorded(position).await?.is_some_and(|gap| gap.before != end) {
+        if self.span.synced.is_some_and(|synced| self.offset < synced && synced < end) {
             return Ok(false);
         }
+        // Once two successors adjoin, corruption that the gaps cannot explain is left to the read that reaches it.
+        let (mut skipped, mut gaps, mut is_plausible) = (header.base_offset.since(self.offset), 0, false);
         for checked in 0..SUCCESSORS {
-            if end > self.span.end || (checked == 0 && self.span.synced.is_some_and(|synced| self.offset < synced && synced < end)) {
-                return Ok(false);
+            let (next, recorded) = (self.header_if_valid(position).await?, self.recorded(position).await?.map(|gap| gap.before));
+            let limit = recorded.or(next.map(|next| next.base_offset)).map_or(self.span.end, |limit| limit.min(self.span.end));
+            if end > limit {
+                return Ok(is_plausible && end.0.saturating_sub(limit.0) > skipped);
             }
-            let Some(next) = self.header_if_valid(position).await? else { return Ok(position >= self.span.bytes || self.span.may_be_torn) };
-            if next.base_offset < end || (next.base_offset == end && checked > 0) {
-                return Ok(next.base_offset == end);
+            if let Some(before) = recorded {
+                return Ok(before == end || is_plausible);
+            }
+            let Some(next) = next else { return Ok(is_plausible || position >= self.span.bytes || self.span.may_be_torn) };
+            is_plausible |= checked > 0 && next.base_offset == end;
+            (skipped, gaps) = (skipped + limit.since(end), gaps + usize::from(next.base_offset > end));
+            if gaps == FURTHER_GAPS {
+                break;
             }
             (position, end) = (position + u64::from(next.bytes), next.next_offset());
         }
