@@ -3,7 +3,7 @@
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{BrokerId, ConnId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
+use klamm_core::id::{BrokerId, ConnId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
 use klamm_core::passes;
 use klamm_core::store::op::StoreOp;
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
@@ -19,6 +19,7 @@ use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, Alt
 use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_core::wire::api::list_config_resources::ListConfigResourcesRequest;
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use klamm_core::wire::record::Identity;
 use std::time::Duration;
 
 fn create_request(name: &str, partitions: i32) -> CreateTopicsRequest {
@@ -474,6 +475,15 @@ fn nobody_produces_to_what_is_not_theirs() {
     metadata(&mut bench, 12, MetadataRequest { allow_auto_topic_creation: true, ..named(&["__consumer_offsets"]) });
     assert_eq!(bench.produce("__consumer_offsets", 0, 1), E::INVALID_TOPIC_EXCEPTION);
     assert_eq!(bench.produce("__cluster_metadata", 0, 1), E::UNKNOWN_TOPIC_OR_PARTITION);
+}
+
+#[test]
+fn a_missing_transactional_id_is_reported_before_invalid_records() {
+    let mut bench = Bench::new(&[("log.cleanup.policy", "compact")]);
+    bench.ask(7, create_request("t", 1));
+    assert_eq!(bench.produce("t", 0, 1), E::INVALID_RECORD);
+    let identity = Identity { id: ProducerId(1), epoch: ProducerEpoch(0), sequence: Sequence(0) };
+    assert_eq!(bench.produce_without_transactional_id("t", identity), E::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
 }
 
 /// Else, after a crash, the new log would begin where the old one did, without the records below.

@@ -421,6 +421,14 @@ impl Bench {
         (request, batches)
     }
 
+    /// Produces a transactional record without a key or a transactional id; the error code.
+    pub(crate) fn produce_without_transactional_id(&mut self, topic: &str, identity: Identity) -> ErrorCode {
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        builder.push(self.now.wall, &Payload::default());
+        let request = self.records(identity, &[(topic, 0, 1)]).0;
+        self.carried(9, request, vec![Ok(builder.finish_transactional(identity))]).responses[0].partition_responses[0].error_code
+    }
+
     /// Produces one record to a topic by its id, with acks=all; the error code.
     pub(crate) fn produce_to(&mut self, topic_id: Uuid, index: i32) -> ErrorCode {
         let mut builder = BatchBuilder::new(Compression::None, None);

@@ -3,7 +3,7 @@
 //! Only produce requests overlap: several may wait for their acks at once. Any other request is handled when all before it have been answered.
 
 use super::produce::record_check::Submitted;
-use super::produce::remove_duplicate_partitions;
+use super::produce::{remove_duplicate_partitions, require_transactional_id};
 use crate::broker::Effect;
 use crate::broker::context::{Context, Deadline, Phase, TimerKind, Timers};
 use crate::broker::controller::is_internal_controller_api;
@@ -44,6 +44,7 @@ pub(crate) struct QueuedRequest {
 impl QueuedRequest {
     pub(crate) fn new(cx: &Context, header: RequestHeader, mut body: Request, mut batches: Vec<Submitted>) -> Self {
         if let Request::Produce(body) = &mut body {
+            require_transactional_id(body, &mut batches);
             remove_duplicate_partitions(body, &mut batches);
         }
         Self { header, body, batches, arrived: cx.now(), log_deadline: None, validation: None, forwarded_for: None }

@@ -63,12 +63,8 @@ impl ProduceHandler {
         replicas: &mut ReplicaManager,
         verifier: &mut Verifier,
         origin: Origin,
-        (body, mut batches): (&ProduceRequest, Vec<Submitted>),
+        (body, batches): (&ProduceRequest, Vec<Submitted>),
     ) {
-        // As in Kafka, this fails the whole request, also without an authorizer.
-        if body.transactional_id.is_none() && batches.iter().flatten().any(|candidate| candidate.batch.header().is_transactional()) {
-            batches.fill(Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into()));
-        }
         let (token, mut pending, mut batches, mut appended) = (origin.token, PendingProduce::default(), batches.into_iter(), Vec::new());
         self.gate.on_handled(token.conn);
         for topic in &body.topic_data {
@@ -307,11 +303,23 @@ impl Target {
     }
 }
 
+fn has_transactional(batches: &[Submitted]) -> bool {
+    batches.iter().flatten().any(|candidate| candidate.batch.header().is_transactional())
+}
+
+/// As in Kafka, a transactional batch without a transactional id fails the whole request, also without an authorizer.
+pub(super) fn require_transactional_id(body: &ProduceRequest, batches: &mut [Submitted]) {
+    if body.transactional_id.is_none() && has_transactional(batches) {
+        batches.fill(Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into()));
+    }
+}
+
 /// Replaces the batches that the sender may not write by their errors.
 pub(super) fn authorize(access: &mut Access<'_>, request: &mut QueuedRequest) {
     let Request::Produce(body) = &request.body else { return };
-    let is_transactional = request.batches.iter().flatten().any(|candidate| candidate.batch.header().is_transactional());
-    if is_transactional && !body.transactional_id.as_ref().is_some_and(|id| access.transactional_id(Operation::WRITE, id)) {
+    if has_transactional(&request.batches)
+        && body.transactional_id.as_ref().is_some_and(|id| !access.transactional_id(Operation::WRITE, id))
+    {
         return request.batches.fill(Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into()));
     }
     let mut rest = &mut request.batches[..];
