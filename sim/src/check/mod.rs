@@ -99,7 +99,7 @@ struct Seen {
     /// Producer snapshots on their way there.
     snapshots: SortedMap<Ticket, epochs::Snapshot>,
     switches: SortedMap<Ticket, copies::Switch>,
-    creations: SortedMap<Ticket, stale_logs::Creation>,
+    creations: stale_logs::Creations,
     /// The highest offset of a DeleteRecords request to it, by topic and partition.
     deletions: SortedMap<(String, PartitionIndex), Offset>,
     decisions: SortedMap<ProducerId, markers::Decision>,
@@ -369,7 +369,7 @@ impl Oracle {
                     seen.stopped.remove(&partition.id);
                     seen.replacing.remove(&partition.id);
                     seen.logs.insert(*log, partition.id);
-                    seen.creations.extend(stale_logs::Creation::of(view, partition).map(|it| (ticket, it)));
+                    seen.creations.on_issued(ticket, view, partition);
                     seen.replicas.insert(partition.id, Replica::default());
                     seen.fingerprints.remove(&partition.id);
                 }
@@ -487,7 +487,7 @@ impl Oracle {
             seen.saving.clear();
             seen.snapshots.clear();
             seen.switches.clear();
-            seen.creations.clear();
+            seen.creations = stale_logs::Creations::default();
             seen.decisions.clear();
             seen.restarting.clear();
             seen.cleaning.clear();

@@ -4,30 +4,56 @@
 use super::Oracle;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{Ticket, Uuid};
-use klamm_core::partition::Partition;
+use klamm_core::partition::{Partition, PartitionId};
 
 const FILE: &str = "void-logs";
 
-/// A log that is being created while directories are offline.
+/// The logs that one process is creating.
+#[derive(Debug, Default)]
+pub(super) struct Creations {
+    pending: SortedMap<Ticket, Creation>,
+    /// For a creation that has failed, the directories that were offline. The others had no log, and none was created since.
+    failed: SortedMap<PartitionId, Vec<Uuid>>,
+}
+
+impl Creations {
+    pub(super) fn on_issued(&mut self, ticket: Ticket, view: View<'_>, partition: &Partition) {
+        self.begin(ticket, Creation { folder: partition.folder(), id: partition.id, offline: view.offline_directories() });
+    }
+
+    fn begin(&mut self, ticket: Ticket, mut creation: Creation) {
+        if let Some(earlier) = self.failed.remove(&creation.id) {
+            creation.offline.retain(|dir| earlier.contains(dir));
+        }
+        self.pending.insert(ticket, creation);
+    }
+
+    /// Returns the creation if it has succeeded while directories were offline.
+    fn complete(&mut self, ticket: Ticket, is_ok: bool) -> Option<Creation> {
+        let creation = self.pending.remove(&ticket)?;
+        if !is_ok {
+            self.failed.insert(creation.id, creation.offline);
+            return None;
+        }
+        Some(creation).filter(|it| !it.offline.is_empty())
+    }
+}
+
 #[derive(Debug)]
-pub(super) struct Creation {
+struct Creation {
     folder: String,
-    topic: Uuid,
+    id: PartitionId,
     offline: Vec<Uuid>,
 }
 
 impl Creation {
-    pub(super) fn of(view: View<'_>, partition: &Partition) -> Option<Self> {
-        let offline = Some(view.offline_directories()).filter(|dirs| !dirs.is_empty())?;
-        Some(Self { folder: partition.folder(), topic: partition.id.topic, offline })
-    }
-
     /// An offline directory for which the file has no entry.
     fn unlisted(&self, file: &str) -> Option<Uuid> {
         let hex = |id: Uuid| u128::from_be_bytes(id.0);
         self.offline.iter().copied().find(|dir| {
-            let entry = format!("{} {:032x} {:032x}", self.folder, hex(self.topic), hex(*dir));
+            let entry = format!("{} {:032x} {:032x}", self.folder, hex(self.id.topic), hex(*dir));
             !file.lines().any(|line| line.starts_with(&entry))
         })
     }
@@ -36,7 +62,7 @@ impl Creation {
 impl Oracle {
     /// A node's store has completed an operation, which may have created a log.
     pub(super) fn see_creation(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
-        let Some(creation) = self.seen(node).creations.remove(&ticket).filter(|_| is_ok) else { return };
+        let Some(creation) = self.seen(node).creations.complete(ticket, is_ok) else { return };
         let unlisted = creation.unlisted(&String::from_utf8_lossy(&disks[0].durable_content(FILE).unwrap_or_default()));
         let describe = |dir| format!("{}: a new log was created, but an offline directory may hold one too [{dir}]", creation.folder);
         self.judge(node, unlisted.map(describe).map_or(Ok(()), Err));
@@ -46,11 +72,32 @@ impl Oracle {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use klamm_core::id::PartitionIndex;
+
+    fn id(number: u128) -> Uuid {
+        Uuid(number.to_be_bytes())
+    }
+
+    fn creation(offline: &[u128]) -> Creation {
+        let partition = PartitionId { topic: id(1), index: PartitionIndex(0) };
+        Creation { folder: "t-0".to_owned(), id: partition, offline: offline.iter().copied().map(id).collect() }
+    }
+
+    #[test]
+    fn a_retry_needs_no_entry_for_a_directory_that_was_online_at_the_first_attempt() {
+        let mut creations = Creations::default();
+        let mut attempt = |offline: &[u128], is_ok| {
+            creations.begin(Ticket(1), creation(offline));
+            creations.complete(Ticket(1), is_ok).map(|it| it.offline)
+        };
+        assert_eq!(attempt(&[2], false), None);
+        assert_eq!(attempt(&[2, 3], true), Some(vec![id(2)]));
+        assert_eq!(attempt(&[2, 3], true), Some(vec![id(2), id(3)]));
+    }
 
     #[test]
     fn only_an_entry_with_the_same_folder_topic_and_directory_counts() {
-        let id = |number: u128| Uuid(number.to_be_bytes());
-        let creation = Creation { folder: "t-0".to_owned(), topic: id(1), offline: vec![id(2)] };
+        let creation = creation(&[2]);
         let file = |folder, topic: u32, dir: u32| format!("{folder} {topic:032x} {dir:032x}\n");
         assert_eq!(creation.unlisted(&file("t-0", 1, 2)), None);
         assert_eq!(creation.unlisted(&[file("t-1", 1, 2), file("t-0", 3, 2), file("t-0", 1, 3)].concat()), Some(id(2)));
