@@ -7,7 +7,7 @@ use crate::model::admin::Operation;
 use crate::model::differences::{Difference, KafkaDefect};
 use crate::model::rule::{Call, Rejection, Rule, Verdict, check, order_like, require};
 use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_core::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_core::wire::Records;
 use klamm_core::wire::api::fetch::{
     EpochEndOffset, FetchPartition, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
@@ -102,7 +102,10 @@ fn locate(
     check(wanted.fetch_offset >= partition.log.start, ErrorCode::OFFSET_OUT_OF_RANGE)?;
     if wanted.last_fetched_epoch != NO_EPOCH {
         let (epoch, end_offset) = partition.epoch_end(wanted.last_fetched_epoch).ok_or(ErrorCode::OFFSET_OUT_OF_RANGE)?;
-        let written = partition.log.entries.last().map(|it| it.header.leader_epoch).filter(|it| *it == actual.diverging_epoch.epoch);
+        // A session can continue in a version without the diverging epoch. Then only the lack of records shows it.
+        let is_empty = actual.records.as_ref().and_then(Records::bytes).is_none_or(|it| it.is_empty());
+        let is_shown = |epoch: &LeaderEpoch| if call.version >= 12 { *epoch == actual.diverging_epoch.epoch } else { is_empty };
+        let written = partition.log.entries.last().map(|it| it.header.leader_epoch).filter(is_shown);
         let epoch = written.filter(|_| epoch == partition.leader_epoch && model.differs(Difference::EmptyEpochDiverges)).unwrap_or(epoch);
         let epoch = model.epoch_of_emptied(&partition.log, epoch, actual.diverging_epoch.epoch);
         if epoch < wanted.last_fetched_epoch || end_offset < wanted.fetch_offset {
