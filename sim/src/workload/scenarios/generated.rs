@@ -38,8 +38,10 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         retried: RefCell::default(),
     };
     let report = sequence.run(&transport, "sim").await;
-    let step = report.steps().pop().unwrap_or(0);
-    report.failure().map_or(Ok(()), |failure| Err(format!("{} [step {step}]", failure.to_string().lines().next().unwrap_or_default())))
+    let Some(failure) = report.failure().map(ToString::to_string) else { return Ok(()) };
+    let (step, transcript) = (report.steps().pop().unwrap_or(0), report.transcript());
+    let request = transcript.lines().rev().find_map(|line| line.strip_prefix("  > ")).unwrap_or_default();
+    Err(format!("{} [step {step}: {request:.600}]", failure.lines().next().unwrap_or_default()))
 }
 
 /// A sequence skips fetch sessions and long polls if any client has a quota.
