@@ -172,10 +172,10 @@ impl Window {
         self.allowed = self.allowed.clamp(WINDOW_MIN, WINDOW_MAX);
     }
 
-    /// A window's worth of bytes takes as long as one step.
+    /// One reader has one step in flight, so half of the window must give it the least rate.
     fn on_step_done(&mut self, now: Duration, took: Duration, appended_before: u64) {
-        let needed = (took.as_micros() as u64 * (RATE_MIN / 1_000_000)).max(2 * (self.appended - appended_before));
-        (self.needed, self.last_bulk) = ((7 * self.needed + needed.min(2 * WINDOW_MAX)) / 8, Some(now));
+        let step = (took.as_micros() as u64 * (RATE_MIN / 1_000_000)).max(2 * (self.appended - appended_before));
+        (self.needed, self.last_bulk) = ((7 * self.needed + 2 * step.min(WINDOW_MAX)) / 8, Some(now));
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
         let (mut took, mut rate) = (Duration::from_micros(300), 0);
         window.on_committed(now, took);
         for _ in 0..5000 {
-            let (bytes, appended_before) = (window.limit(now).unwrap_or(WINDOW_MAX), window.appended);
+            let (bytes, appended_before) = (window.limit(now).map_or(WINDOW_MAX, |window| window / 2), window.appended);
             took = Duration::from_micros(300 + (bytes + others) / mb_per_second);
             (now, rate, window.appended) = (now + took, bytes / took.as_micros() as u64, appended_before + others);
             window.on_step_done(now, took, appended_before);
@@ -209,6 +209,7 @@ mod tests {
 
     #[test]
     fn bulk_work_outruns_the_appends_and_keeps_a_slow_disk() {
+        assert!(settled(300, 1 << 20).1 > 190);
         assert!(settled(300, 4 << 20).1 > 190);
         assert!(settled(40, 0).1 >= 39);
     }
