@@ -191,7 +191,7 @@ impl Cursor {
         if self.span.synced.is_some_and(|synced| self.offset < synced && synced < end) {
             return Ok(false);
         }
-        // Once two successors adjoin, corruption that the gaps cannot explain is left to the read that reaches it.
+        // Once two successors adjoin, only an overlap that the gaps so far could explain counts against this batch.
         let (mut skipped, mut gaps, mut is_plausible) = (header.base_offset.since(self.offset), 0, false);
         for checked in 0..SUCCESSORS {
             let (next, recorded) = (self.header_if_valid(position).await?, self.recorded(position).await?.map(|gap| gap.before));
