@@ -23,11 +23,16 @@ impl Oracle {
     /// A leader sends its producer state to an empty replica. A producer with a new epoch, or five batches after the deleted ones, has had its responses
     /// to those, even if the later batches are never committed.
     pub(super) fn see_producers_sent(&mut self, view: View<'_>, response: &FetchSnapshotResponse) {
-        let is_sent = |partition: &&Partition| response.topics.iter().any(|topic| *topic.name == *partition.topic);
-        for (id, log) in view.partitions().filter(is_sent).filter_map(|it| Some((it.id, &it.leader()?.log))) {
-            let has_moved_on = |producer: &Producer| producer.batches.front().is_some_and(|oldest| oldest.last_offset >= log.start());
-            let producers = log.producers().ids().filter(|producer| log.producers().get(*producer).is_some_and(has_moved_on));
-            self.retries_from.extend(producers.map(|producer| ((id, producer), log.start())));
+        for (name, sent) in response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|sent| (&topic.name, sent))) {
+            let is_sent = |partition: &&Partition| *partition.topic == **name && partition.id.index == sent.index;
+            let Some((id, leader)) = view.partitions().find(is_sent).and_then(|it| Some((it.id, it.leader()?))) else { continue };
+            // With tiered storage, the replica may start above the leader's local log.
+            let (known, start) = (leader.log.producers(), sent.snapshot_id.end_offset.max(leader.log.start()));
+            let has_moved_on = |producer: &Producer| producer.batches.front().is_some_and(|oldest| oldest.last_offset >= start);
+            for producer in known.ids().filter(|producer| known.get(*producer).is_some_and(has_moved_on)) {
+                let from = self.retries_from.entry((id, producer)).or_insert(start);
+                *from = start.max(*from);
+            }
         }
     }
 
