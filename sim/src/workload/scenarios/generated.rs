@@ -55,7 +55,7 @@ async fn remove_quotas(cluster: &Cluster) -> Outcome {
 }
 
 /// The transactional id of a write that failed because its broker could not ask the coordinator.
-fn unverified_id(request: &Request, response: &Response) -> Option<String> {
+fn unverified_id(version: i16, request: &Request, response: &Response) -> Option<String> {
     match (request, response) {
         (Request::Produce(request), Response::Produce(response)) => {
             let has = |code| response.responses.iter().flat_map(|topic| &topic.partition_responses).any(|it| it.error_code == code);
@@ -64,7 +64,8 @@ fn unverified_id(request: &Request, response: &Response) -> Option<String> {
         }
         (Request::TxnOffsetCommit(request), Response::TxnOffsetCommit(response)) => {
             let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
-            results.any(|it| it.error_code == ErrorCode::COORDINATOR_LOAD_IN_PROGRESS).then(|| request.transactional_id.clone())
+            let code = if version < 2 { ErrorCode::COORDINATOR_NOT_AVAILABLE } else { ErrorCode::COORDINATOR_LOAD_IN_PROGRESS };
+            results.any(|it| it.error_code == code).then(|| request.transactional_id.clone())
         }
         _ => None,
     }
@@ -95,7 +96,7 @@ impl Transport for Restarting<'_> {
     fn call(&self, to: Option<Endpoint>, version: i16, request: Request) -> LocalFuture<'_, Result<Response, String>> {
         Box::pin(async move {
             let response = self.inner.call(to.clone(), version, request.clone()).await?;
-            let id = unverified_id(&request, &response).filter(|_| self.cluster.plan.nodes > 1);
+            let id = unverified_id(version, &request, &response).filter(|_| self.cluster.plan.nodes > 1);
             // A broker notices that an earlier fault has broken its connection to a coordinator only when it next uses it.
             if id.is_some_and(|id| self.retried.borrow_mut().insert((to.clone(), id))) {
                 self.inner.disconnect();
