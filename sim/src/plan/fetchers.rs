@@ -19,6 +19,13 @@ pub struct FetcherKnobs {
     pub wait_ms: u64,
 }
 
+impl FetcherKnobs {
+    /// Whether a follower copies only a few batches for each sync.
+    pub(crate) fn are_small(self) -> bool {
+        self.partition_bytes.min(self.response_bytes) <= 500
+    }
+}
+
 /// In a quarter of the clusters followers take small steps, or few. One way through the network takes `delay` ns at most.
 pub(super) fn fetchers(delay: u64, rng: &mut Rng) -> Option<FetcherKnobs> {
     // With one batch in a round trip, only a follower that is near keeps up with the producers.

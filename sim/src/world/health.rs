@@ -149,6 +149,11 @@ impl Health {
         self.is_idle = false;
     }
 
+    /// A client of the idle cluster begins or ends a burst that followers may not keep up with.
+    pub(crate) fn set_overloaded(&mut self, is_overloaded: bool) {
+        self.is_idle = !is_overloaded;
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.is_idle
     }

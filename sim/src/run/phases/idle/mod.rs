@@ -13,9 +13,9 @@ use super::POLL;
 use super::tier::{Disruption, Exit, Tier};
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
-use crate::plan::SECOND;
 use crate::plan::current::Plan;
 use crate::plan::transactions::KEYED;
+use crate::plan::{FetcherKnobs, SECOND};
 use crate::random::Random as _;
 use crate::workload::clients::{IDLE_PHASES, SCENARIOS};
 use crate::workload::scenarios::{self, Scenario, Start};
@@ -86,7 +86,11 @@ impl<T: Tier> IdlePhases<'_, T> {
             self.play(&[(19, scenarios::LIMITS)]).await?;
         }
         if self.rng.random_ratio(1, 3) {
+            // It appends hundreds of batches at once. One sync for each can take longer than `replica.lag.time.max.ms`.
+            let is_overload = self.plan.fetchers.is_some_and(FetcherKnobs::are_small);
+            self.tier.oracle(|oracle| oracle.health().set_overloaded(is_overload));
             self.tier.misuse_sockets(self.entry).await;
+            self.tier.oracle(|oracle| oracle.health().set_overloaded(false));
             if T::HAS_DRIVER {
                 self.play(&[(22, scenarios::TIMERS)]).await?;
             }

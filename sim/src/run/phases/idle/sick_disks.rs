@@ -2,7 +2,7 @@
 
 use super::{IdlePhases, POLL, Tier};
 use crate::check::Oracle;
-use crate::plan::SECOND;
+use crate::plan::{FetcherKnobs, SECOND};
 use crate::random::Random as _;
 use crate::workload::canary;
 use crate::world::disk::{Disk, Stall};
@@ -64,7 +64,7 @@ impl<T: Tier> IdlePhases<'_, T> {
     pub(super) async fn slow_down_all_disks(&mut self) -> Option<()> {
         self.tier.oracle(|oracle| oracle.health().affect_all(u64::MAX));
         // With small fetches a follower copies only a batch or two for each sync, so a faster stream would make it lag on any disk this slow.
-        let has_small_fetches = self.plan.fetchers.is_some_and(|it| it.partition_bytes.min(it.response_bytes) <= 500);
+        let has_small_fetches = self.plan.fetchers.is_some_and(FetcherKnobs::are_small);
         let (writes, interval_ms) = if has_small_fetches { (12, 1000) } else { (240, 50) };
         self.stream(self.entry, writes, Duration::from_millis(interval_ms));
         self.wait(3 * SECOND).await?;
