@@ -5,7 +5,7 @@ use super::Oracle;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
 use klamm_core::collections::SortedMap;
-use klamm_core::id::{Ticket, Uuid};
+use klamm_core::id::{DirId, Ticket, Uuid};
 use klamm_core::partition::{Partition, PartitionId};
 
 const FILE: &str = "void-logs";
@@ -14,18 +14,21 @@ const FILE: &str = "void-logs";
 #[derive(Debug, Default)]
 pub(super) struct Creations {
     pending: SortedMap<Ticket, Creation>,
-    /// For a creation that has failed, the directories that were offline. The others had no log, and none was created since.
-    failed: SortedMap<PartitionId, Vec<Uuid>>,
+    /// A retry in the same directory needs no entry for one that was online at the first attempt, and so had no log.
+    failed: SortedMap<PartitionId, Creation>,
 }
 
 impl Creations {
     pub(super) fn on_issued(&mut self, ticket: Ticket, view: View<'_>, partition: &Partition) {
-        self.begin(ticket, Creation { folder: partition.folder(), id: partition.id, offline: view.offline_directories() });
+        self.begin(
+            ticket,
+            Creation { folder: partition.folder(), id: partition.id, dir: partition.dir, offline: view.offline_directories() },
+        );
     }
 
     fn begin(&mut self, ticket: Ticket, mut creation: Creation) {
-        if let Some(earlier) = self.failed.remove(&creation.id) {
-            creation.offline.retain(|dir| earlier.contains(dir));
+        if let Some(earlier) = self.failed.remove(&creation.id).filter(|earlier| earlier.dir == creation.dir) {
+            creation.offline.retain(|dir| earlier.offline.contains(dir));
         }
         self.pending.insert(ticket, creation);
     }
@@ -34,7 +37,7 @@ impl Creations {
     fn complete(&mut self, ticket: Ticket, is_ok: bool) -> Option<Creation> {
         let creation = self.pending.remove(&ticket)?;
         if !is_ok {
-            self.failed.insert(creation.id, creation.offline);
+            self.failed.insert(creation.id, creation);
             return None;
         }
         Some(creation).filter(|it| !it.offline.is_empty())
@@ -45,6 +48,7 @@ impl Creations {
 struct Creation {
     folder: String,
     id: PartitionId,
+    dir: DirId,
     offline: Vec<Uuid>,
 }
 
@@ -80,7 +84,7 @@ mod tests {
 
     fn creation(offline: &[u128]) -> Creation {
         let partition = PartitionId { topic: id(1), index: PartitionIndex(0) };
-        Creation { folder: "t-0".to_owned(), id: partition, offline: offline.iter().copied().map(id).collect() }
+        Creation { folder: "t-0".to_owned(), id: partition, dir: DirId(0), offline: offline.iter().copied().map(id).collect() }
     }
 
     #[test]
@@ -93,6 +97,15 @@ mod tests {
         assert_eq!(attempt(&[2], false), None);
         assert_eq!(attempt(&[2, 3], true), Some(vec![id(2)]));
         assert_eq!(attempt(&[2, 3], true), Some(vec![id(2), id(3)]));
+    }
+
+    #[test]
+    fn a_creation_in_another_directory_is_not_a_retry() {
+        let mut creations = Creations::default();
+        creations.begin(Ticket(1), creation(&[]));
+        creations.complete(Ticket(1), false);
+        creations.begin(Ticket(2), Creation { dir: DirId(1), ..creation(&[2]) });
+        assert_eq!(creations.complete(Ticket(2), true).map(|it| it.offline), Some(vec![id(2)]));
     }
 
     #[test]
