@@ -103,6 +103,11 @@ pub enum Input {
         /// Its result.
         outcome: RemoteOutcome,
     },
+    /// More of a long response has arrived on the connection of a call, whose timeout therefore starts again.
+    Receiving {
+        /// The call.
+        call: CallId,
+    },
 }
 
 /// Validates the batches of a request before the broker handles it. Returns one result per partition for `Produce`, and none for other APIs.

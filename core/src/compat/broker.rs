@@ -49,9 +49,11 @@ impl Input {
             Current::Produce { conn, header, body, batches: _ } => {
                 Self::Request { conn, header: RequestHeader::from_current(header), body: body.into(), batches: Vec::new() }
             }
-            Current::RecordsChecked { .. } | Current::TokenVerified { .. } | Current::ConfigsValidated { .. } | Current::Remote { .. } => {
-                return None;
-            }
+            Current::RecordsChecked { .. }
+            | Current::TokenVerified { .. }
+            | Current::ConfigsValidated { .. }
+            | Current::Remote { .. }
+            | Current::Receiving { .. } => return None,
         })
     }
 }

@@ -66,6 +66,11 @@ impl<'a> Frames<'a> {
 
     /// The frame of `len` bytes that `length` announced, without its length. A short one shares its memory with frames that came in with it.
     pub(crate) async fn body(&mut self, len: usize) -> io::Result<Bytes> {
+        self.body_with_progress(len, |_| {}).await
+    }
+
+    /// Like `body`. Before each read of a long frame, calls `on_progress` with the number of bytes that have arrived.
+    pub(crate) async fn body_with_progress(&mut self, len: usize, mut on_progress: impl FnMut(usize)) -> io::Result<Bytes> {
         if len <= SHORT_BYTES_MAX {
             self.buffer(len).await?;
             return Ok(self.buf.split_to(LENGTH_BYTES + len).split_off(LENGTH_BYTES).freeze());
@@ -73,6 +78,7 @@ impl<'a> Frames<'a> {
         let mut frame = self.pool.lend(len);
         frame.buffer().extend_from_slice(&self.take_start(len));
         while frame.as_ref().len() < len {
+            on_progress(frame.as_ref().len());
             let left = len - frame.as_ref().len();
             self.read_into(frame.buffer(), left).await?;
         }

@@ -28,6 +28,8 @@ pub(crate) type CallOutcome = Result<Response, Unreachable>;
 #[derive(Clone, Debug)]
 struct InFlight {
     deadline: Instant,
+    /// How long the call may go without progress.
+    timeout: Duration,
     api: (ApiKey, i16),
     is_remote: bool,
     /// The target, if it was chosen because it was the active controller.
@@ -59,7 +61,7 @@ impl Context {
         let (call, deadline, is_remote) = (CallId(self.network.next_call), self.now().after(timeout), to.id != self.me());
         self.network.next_call += 1;
         self.network.timeouts.set_at(deadline, call);
-        self.network.in_flight.insert(call, InFlight { deadline, api: (body.api(), version), is_remote, controller });
+        self.network.in_flight.insert(call, InFlight { deadline, timeout, api: (body.api(), version), is_remote, controller });
         if is_remote {
             self.emit(Effect::Call { call, to, version, body });
         } else {
@@ -75,6 +77,15 @@ impl Context {
     /// Records that a call has completed. Returns `false` if it had already timed out or been cancelled.
     pub(crate) fn complete_call(&mut self, call: CallId) -> bool {
         self.remove_call(call).is_some()
+    }
+
+    /// Otherwise a response that needs longer than the timeout, on a slow link or from a slow disk, would be requested again forever.
+    pub(crate) fn restart_call_timeout(&mut self, call: CallId) {
+        let now = self.now();
+        let Some(open) = self.network.in_flight.get_mut(&call).filter(|open| now.after(open.timeout) > open.deadline) else { return };
+        probe!("a call's timeout restarts because a long response is arriving");
+        self.network.timeouts.cancel(std::mem::replace(&mut open.deadline, now.after(open.timeout)), call);
+        self.network.timeouts.set_at(open.deadline, call);
     }
 
     /// Abandons a call and closes its connection, which may be stuck.
@@ -122,6 +133,7 @@ impl Context {
                 probe!("a call still waits for a former controller");
                 self.network.timeouts.cancel(std::mem::replace(&mut open.deadline, soon), *call);
                 self.network.timeouts.set_at(soon, *call);
+                open.timeout = Duration::ZERO;
             }
         }
     }

@@ -3,6 +3,7 @@ use crate::broker::Effect;
 use crate::broker::fixture::{CONTROLLER, Fixture, ME, PEER, address, at_ms};
 use crate::broker::io::{Lane, Peer};
 use crate::id::{BrokerId, CallId, DirId, LogId};
+use crate::passes;
 use crate::store::op::StoreOp;
 use crate::wire::api::api_versions::ApiVersionsRequest;
 use std::time::Duration;
@@ -59,6 +60,36 @@ fn a_call_that_times_out_is_hung_up_and_its_late_response_is_dropped() {
     f.advance_ms(1);
     assert_eq!((f.cx.pop_expired_call(), hang_ups(&mut f), calls.take(call)), (Some(call), vec![call], Some("a")));
     assert!(!f.cx.complete_call(call) && f.cx.call_deadline().is_none());
+}
+
+#[test]
+fn a_call_does_not_time_out_while_its_response_is_arriving() {
+    passes!("a call's timeout restarts because a long response is arriving");
+    let (mut f, mut calls) = (Fixture::loading(), Calls::default());
+    send(&mut f, &mut calls, PEER, "a");
+    let (call, _) = f.calls().pop().unwrap();
+    for _ in 0..3 {
+        f.cx.restart_call_timeout(call);
+        f.advance_ms(999);
+        assert_eq!(f.cx.pop_expired_call(), None);
+    }
+    f.advance_ms(1);
+    assert_eq!(f.cx.pop_expired_call(), Some(call));
+    f.cx.restart_call_timeout(call);
+    assert!(f.cx.call_deadline().is_none());
+}
+
+#[test]
+fn a_response_from_a_previous_controller_gets_no_more_time() {
+    let (mut f, mut calls) = (Fixture::loading(), Calls::default());
+    f.cx.set_controller(Some((CONTROLLER, address(CONTROLLER))));
+    assert!(calls.send_to_controller(&mut f.cx, Lane::Control, ApiVersionsRequest::default(), ()));
+    let (call, _) = f.calls().pop().unwrap();
+    f.cx.expire_calls_to_previous_controllers(BrokerId(77));
+    let deadline = f.cx.call_deadline();
+    f.advance_ms(100);
+    f.cx.restart_call_timeout(call);
+    assert_eq!(f.cx.call_deadline(), deadline);
 }
 
 #[test]

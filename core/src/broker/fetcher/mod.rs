@@ -27,7 +27,7 @@ use crate::{mutant, probe};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long a response may take beyond `replica.fetch.wait.max.ms`.
+/// How long a response may make no progress, beyond `replica.fetch.wait.max.ms`.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a failure, or while a quota is exceeded. Kafka's `replica.fetch.backoff.ms` is a second, but failed requests are cheap here.
 const BACKOFF: Duration = Duration::from_millis(100);

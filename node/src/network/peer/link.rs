@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
 const LOG_TARGET: &str = "klamm::peer::link";
@@ -30,6 +31,10 @@ const LOOK: Duration = Duration::from_mins(1);
 /// Answers below this need no room: votes and heartbeats must not wait for large answers to be dealt with. And they are copied, so that a few
 /// bytes do not keep all that came in with them.
 const SMALL_BYTES: usize = 4 << 10;
+/// A long response is reported as arriving once both have passed since the last report. A peer that sends less per timeout counts as unreachable.
+const PROGRESS_BYTES: usize = 64 << 10;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
 /// A connection to be made.
 #[derive(Debug)]
 pub(super) struct Way {
@@ -47,6 +52,8 @@ pub(super) struct Way {
 #[derive(Debug)]
 pub(super) enum What {
     Made,
+    /// More of a long response has arrived.
+    Receiving,
     Answer {
         call: CallId,
         response: Box<Response>,
@@ -153,7 +160,7 @@ async fn read(mut frames: Frames<'_>, opens: &Opens, room: Arc<Semaphore>, tell:
     loop {
         let len = in_flight::length(&mut frames).await?;
         let room = if len < SMALL_BYTES { None } else { Some(take(&room, len).await) };
-        let frame = frames.body(len).await?;
+        let frame = frames.body_with_progress(len, progress_reporter(&tell)).await?;
         let open = opens.next()?;
         let has_records = matches!(open.api, ApiKey::Fetch | ApiKey::FetchSnapshot);
         let frame = if has_records && frame.len() >= SMALL_BYTES { frame } else { Bytes::copy_from_slice(&frame) };
@@ -161,6 +168,18 @@ async fn read(mut frames: Frames<'_>, opens: &Opens, room: Arc<Semaphore>, tell:
         // Batches are slices of the frame.
         let batches = fetched_of(&response);
         tell(What::Answer { call, response: Box::new(response), batches, _room: room });
+    }
+}
+
+fn progress_reporter(tell: impl Fn(What)) -> impl FnMut(usize) {
+    let mut last = None;
+    move |received| {
+        let now = Instant::now();
+        let (at, bytes) = *last.get_or_insert((now, 0));
+        if received - bytes >= PROGRESS_BYTES && now - at >= PROGRESS_INTERVAL {
+            last = Some((now, received));
+            tell(What::Receiving);
+        }
     }
 }
 

@@ -114,7 +114,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// For `node`; its connections tell their news to `news`, which has at most one answer for each call.
+    /// For `node`; its connections report to `news`: at most one response per call, and the progress of long ones.
     pub(crate) fn new(node: BrokerId, setup_timeout: SetupTimeout, news: mpsc::UnboundedSender<News>) -> Self {
         Self {
             client_id: format!("{CLIENT_ID_PREFIX}{node}"),
@@ -187,6 +187,7 @@ impl Peers {
         let Some(link) = self.links.get_mut(&id) else { return };
         match what {
             What::Made => link.is_made = true,
+            What::Receiving => self.answers.extend(link.waiting.iter().map(|call| Input::Receiving { call: *call })),
             What::Answer { call, response, batches, _room: _ } => {
                 let waiting = link.waiting.pop_front();
                 assert_eq!(waiting, Some(call), "answers come in the order of their calls");

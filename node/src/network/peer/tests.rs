@@ -45,10 +45,18 @@ impl Caller {
 
     async fn answer(&mut self) -> Outcome {
         loop {
-            match self.peers.answer() {
-                Some(Input::Answer { call, outcome, batches }) => return (call.0, outcome, batches),
-                Some(other) => panic!("no answer: {other:?}"),
-                None => {}
+            match self.input().await {
+                Input::Answer { call, outcome, batches } => return (call.0, outcome, batches),
+                Input::Receiving { .. } => {}
+                other => panic!("no answer: {other:?}"),
+            }
+        }
+    }
+
+    async fn input(&mut self) -> Input {
+        loop {
+            if let Some(input) = self.peers.answer() {
+                return input;
             }
             let news = tokio::time::timeout(PATIENCE, self.news.recv()).await.expect("news in time");
             self.peers.news(self.now, news.expect("the caller itself holds a sender"));
@@ -132,6 +140,28 @@ async fn calls_are_written_before_the_first_is_answered_and_answered_in_order() 
     let header = request(&mut stream).await;
     reply(&mut stream, &header, voted()).await;
     assert_eq!(caller.answers().await, [(4, Ok(()))]);
+}
+
+#[tokio::test]
+async fn a_slow_response_is_reported_as_arriving_for_all_calls_on_its_connection() {
+    let (listener, peer) = listen().await;
+    let mut caller = Caller::new();
+    caller.fetch(1, &peer);
+    caller.vote(2, &peer);
+    let mut stream = accept(&listener).await;
+    let header = request(&mut stream).await;
+    let response = encode_response(header.correlation, header.version, &fetched(vec![batch(8 << 20)])).bytes().expect("in memory");
+    let send = async {
+        for piece in response.chunks(64 << 10) {
+            stream.write_all(piece).await.expect("connected");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let inputs = tokio::select! {
+        () = send => panic!("no progress was reported"),
+        inputs = async { [caller.input().await, caller.input().await] } => inputs,
+    };
+    assert!(matches!(inputs, [Input::Receiving { call: CallId(1) }, Input::Receiving { call: CallId(2) }]), "{inputs:?}");
 }
 
 #[tokio::test]
