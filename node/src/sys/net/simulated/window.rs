@@ -66,13 +66,16 @@ impl Window {
         if state.is_closed { usize::MAX } else { BYTES.get().saturating_sub(state.unread) }
     }
 
+    /// As in Linux, a blocked writer resumes only when much of the window is free. Otherwise its packets would get ever smaller, and madsim
+    /// delivers at most one per millisecond.
     pub(super) async fn wait_for_room(&self) -> usize {
+        let needed = if self.room() == 0 { BYTES.get().div_ceil(2) } else { 1 };
         poll_fn(|cx| match self.room() {
-            0 => {
+            room if room >= needed => Poll::Ready(room),
+            _ => {
                 self.state().writer = Some(cx.waker().clone());
                 Poll::Pending
             }
-            room => Poll::Ready(room),
         })
         .await
     }
@@ -144,5 +147,18 @@ mod tests {
             incoming.on_read(30);
             assert_eq!(outgoing.room(), 30);
         }
+    }
+
+    #[test]
+    fn a_blocked_writer_resumes_when_half_of_the_window_is_free() {
+        set_window(100);
+        let (window, cx) = (Window::default(), &mut std::task::Context::from_waker(Waker::noop()));
+        window.on_written(100);
+        let mut blocked = std::pin::pin!(window.wait_for_room());
+        assert!(blocked.as_mut().poll(cx).is_pending());
+        window.on_read(49);
+        assert!(blocked.as_mut().poll(cx).is_pending());
+        window.on_read(1);
+        assert_eq!(blocked.poll(cx), Poll::Ready(50));
     }
 }
