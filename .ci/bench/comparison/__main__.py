@@ -109,7 +109,7 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
             return
         # Last, because even idle partitions cost CPU, which would count against the cases above.
         for peer in clusters:
-            load.create_wide_topic(peer, options.quick)
+            load.create_wide_topic(peer, sizes, options.quick)
         for _ in rounds:
             load.wide_round(results, clusters, sizes)
         if "curve" in options.part and nodes == 1:

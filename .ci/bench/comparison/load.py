@@ -45,10 +45,13 @@ def warm_up(peer: Peer, quick: bool) -> None:
     peer.settle()
 
 
-def create_wide_topic(peer: Peer, quick: bool) -> None:
+def create_wide_topic(peer: Peer, sizes: Sizes, quick: bool) -> None:
+    """Also warms the peer up for it. Kafka's second round with many partitions can be twice as fast as its first."""
     progress(f"creating {WIDE_PARTITIONS:,} partitions on {peer.name}")
     peer.create(WIDE_TOPIC, peer.spread(WIDE_PARTITIONS))
     client.fill(peer, WIDE_TOPIC, 2000 if quick else 20_000, keys=1_000_000)
+    for _ in range(3 if peer.name == KAFKA and not quick else 1):
+        client.produce(peer, WIDE_TOPIC, sizes.records_wide, KIB, NO_STICKY_PARTITION)
     peer.settle()
 
 

@@ -36,6 +36,7 @@ KAFKA_SETTINGS = {"num.recovery.threads.per.data.dir": 2, "log.initial.task.dela
 # By default, the files of a deleted topic stay for a minute, and would be written back during another peer's case.
 COMMON_SETTINGS = {"log.segment.delete.delay.ms": 500}
 SETTLED_CORES, SETTLE_STEP_SECONDS, SETTLE_MAX_SECONDS = 0.25, 0.2, 3
+SETTLED_SECTORS = 2048
 
 
 class Peer(harness.Cluster):
@@ -80,13 +81,14 @@ class Peer(harness.Cluster):
         retry(f"deleting {topic}", is_removed)
 
     def settle(self) -> None:
-        """Writes dirty pages back and waits for the nodes to become idle, so that the next case does not pay for the last."""
+        """Writes dirty pages back and waits for idle nodes and pending discards, so that the next case does not pay for the last."""
         os.sync()
         deadline = time.monotonic() + SETTLE_MAX_SECONDS
         while time.monotonic() < deadline:
-            before = sum(map(usage.cpu_seconds, self.pids()))
+            cpu, discarded = sum(map(usage.cpu_seconds, self.pids())), usage.discarded_sectors(Path(self.folder))
             time.sleep(SETTLE_STEP_SECONDS)
-            if sum(map(usage.cpu_seconds, self.pids())) - before <= SETTLED_CORES * SETTLE_STEP_SECONDS:
+            is_idle = sum(map(usage.cpu_seconds, self.pids())) - cpu <= SETTLED_CORES * SETTLE_STEP_SECONDS
+            if is_idle and usage.discarded_sectors(Path(self.folder)) - discarded <= SETTLED_SECTORS:
                 return
 
 

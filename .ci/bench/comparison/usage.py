@@ -45,6 +45,14 @@ def bytes_read(pid: int) -> int:
     return field(pid, "io", "rchar")
 
 
+def discarded_sectors(folder: Path) -> int:
+    """Of the block device that holds `folder`, or 0 if there is none."""
+    device = folder.stat().st_dev
+    with contextlib.suppress(FileNotFoundError):
+        return int(Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()[13])
+    return 0
+
+
 def bytes_read_from_disk(pid: int) -> int:
     return field(pid, "io", "read_bytes")
 
