@@ -183,6 +183,13 @@ impl Broker {
         }
     }
 
+    pub(super) fn on_receiving(&mut self, call: CallId) {
+        let Self { cx, replicas, metadata, .. } = self;
+        cx.restart_call_timeout(call);
+        self.fetchers.on_receiving(cx, metadata.image(), call);
+        metadata.on_receiving(cx, replicas, call);
+    }
+
     fn route_response(&mut self, call: CallId, outcome: CallOutcome, batches: Fetched) {
         let Self { cx, replicas, metadata, api, .. } = self;
         self.lifecycle.check_cluster_id(cx, &outcome);

@@ -207,7 +207,7 @@ impl Broker {
             }
             Input::Closed { conn } => self.on_closed(conn),
             Input::Answer { call, outcome, batches } => self.on_response(call, outcome, batches),
-            Input::Receiving { call } => self.cx.restart_call_timeout(call),
+            Input::Receiving { call } => self.on_receiving(call),
             Input::Stored { ticket, outcome } => self.on_stored(ticket, outcome),
             Input::Remote { ticket, outcome } => self.on_remote(ticket, outcome),
             Input::Stop => self.lifecycle.request_shutdown(&mut self.cx, &mut self.metadata, &mut self.replicas),

@@ -178,6 +178,10 @@ impl<T: PartialEq> Calls<T> {
         self.0.contains_key(&call)
     }
 
+    pub(crate) fn purpose(&self, call: CallId) -> Option<&T> {
+        self.0.get(&call)
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }

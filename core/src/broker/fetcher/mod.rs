@@ -9,6 +9,7 @@ mod producers;
 mod reachability;
 mod request;
 mod response;
+mod slow_link;
 mod source_check;
 mod truncation;
 
@@ -76,6 +77,7 @@ struct Fetcher {
     is_in_flight: bool,
     not_before: Option<Instant>,
     health: response::Health,
+    slow_link: slow_link::SlowLink,
 }
 
 impl Fetcher {
@@ -276,7 +278,8 @@ impl ReplicaFetchers {
     ) {
         match self.calls.take(call) {
             Some(Call::Fetch(leader)) => {
-                self.record_outcome(cx, image, leader, outcome.is_ok());
+                let is_timely = self.fetchers.get_mut(&leader).is_some_and(|fetcher| fetcher.slow_link.on_completed(outcome.is_ok()));
+                self.record_outcome(cx, image, leader, is_timely);
                 self.on_fetch_response(cx, image, replicas, leader, outcome, batches);
             }
             Some(Call::Probe(broker)) => self.record_outcome(cx, image, broker, outcome.is_ok()),

@@ -61,6 +61,7 @@ impl ReplicaFetchers {
         }
         let request = fetcher.request(cx, replicas, leader, broker_epoch);
         fetcher.is_in_flight = true;
+        fetcher.slow_link.on_sent(cx.now().after(timeout(cx)));
         self.calls.send(cx, peer, request, timeout(cx), Call::Fetch(leader));
     }
 }
@@ -94,7 +95,7 @@ impl Fetcher {
             max_wait_ms: if postponed.partition { 0 } else { config.replica_fetch_wait_max_ms.min(longest_wait) },
             // A minimum that one partition cannot reach would make each fetch wait for its whole timeout.
             min_bytes: config.replica_fetch_min_bytes.min(config.replica_fetch_max_bytes.max(1)),
-            max_bytes: config.replica_fetch_response_max_bytes,
+            max_bytes: self.slow_link.max_bytes(config.replica_fetch_response_max_bytes),
             session_id: self.session_id,
             session_epoch: self.session_epoch,
             topics,

@@ -1,4 +1,5 @@
 mod compacted;
+mod slow_link;
 
 use super::ReplicaFetchers;
 use crate::broker::context::CallOutcome;

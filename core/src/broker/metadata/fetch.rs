@@ -8,7 +8,7 @@ use crate::broker::io::{Fetched, Unreachable};
 use crate::broker::replica::{METADATA, ReplicaManager};
 use crate::client::io::Address;
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, LeaderEpoch, Offset};
+use crate::id::{BrokerId, CallId, LeaderEpoch, Offset};
 use crate::log::Log;
 use crate::log::snapshot::SnapshotId;
 use crate::partition::follower::Follower;
@@ -28,6 +28,8 @@ pub(super) struct FetchState {
     last_request: Option<(LeaderEpoch, BrokerId)>,
     /// The offset at which a corrupt response was last logged.
     logged_corruption: Option<Offset>,
+    /// The response to the last request was slow to arrive, so the leader's high watermark in it may be old.
+    is_slow: bool,
 }
 
 impl MetadataManager {
@@ -49,6 +51,7 @@ impl MetadataManager {
             return;
         }
         self.fetch.last_request = Some((epoch, to.id));
+        self.fetch.is_slow = false;
         let timeout = cx.quorum_config().request_timeout;
         if let Some(receiver) = &self.receiver {
             self.calls.send(cx, to, receiver.next_request(cx), timeout, Call::FetchSnapshot);
@@ -81,6 +84,16 @@ impl MetadataManager {
             session_epoch: -1,
             topics: vec![FetchTopic { topic_id: METADATA.topic, partitions: vec![partition], ..Default::default() }],
             ..Default::default()
+        }
+    }
+
+    /// An observer that gave up on the leader now would cancel the response, and request it again. A voter asks for pre-votes, and keeps receiving.
+    pub(crate) fn on_receiving(&mut self, cx: &mut Context, replicas: &ReplicaManager, call: CallId) {
+        if matches!(self.calls.purpose(call), Some(Call::Fetch | Call::FetchSnapshot)) {
+            self.fetch.is_slow = true;
+            if self.quorum().is_some_and(|quorum| !quorum.is_voter()) {
+                self.accept_response(cx, replicas);
+            }
         }
     }
 
@@ -187,7 +200,9 @@ impl MetadataManager {
         };
         if self.applied() >= leader_high && replicas.log(METADATA).is_some_and(has_applied_epoch) {
             self.has_caught_up = true;
-            replicas.note_metadata_confirmed(cx);
+            if !self.fetch.is_slow {
+                replicas.note_metadata_confirmed(cx);
+            }
         }
     }
 

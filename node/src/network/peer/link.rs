@@ -34,6 +34,8 @@ const SMALL_BYTES: usize = 4 << 10;
 /// A long response is reported as arriving once both have passed since the last report. A peer that sends less per timeout counts as unreachable.
 const PROGRESS_BYTES: usize = 64 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a response that is still arriving keeps its room.
+const ROOM_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A connection to be made.
 #[derive(Debug)]
@@ -159,8 +161,8 @@ async fn connect(to: &Address, connector: &Connector) -> Result<(Reader, Writer)
 async fn read(mut frames: Frames<'_>, opens: &Opens, room: Arc<Semaphore>, tell: impl Fn(What)) -> io::Result<()> {
     loop {
         let len = in_flight::length(&mut frames).await?;
-        let room = if len < SMALL_BYTES { None } else { Some(take(&room, len).await) };
-        let frame = frames.body_with_progress(len, progress_reporter(&tell)).await?;
+        let (frame, room) =
+            if len < SMALL_BYTES { (frames.body(len).await?, None) } else { receive(&mut frames, len, &room, &tell).await? };
         let open = opens.next()?;
         let has_records = matches!(open.api, ApiKey::Fetch | ApiKey::FetchSnapshot);
         let frame = if has_records && frame.len() >= SMALL_BYTES { frame } else { Bytes::copy_from_slice(&frame) };
@@ -171,16 +173,29 @@ async fn read(mut frames: Frames<'_>, opens: &Opens, room: Arc<Semaphore>, tell:
     }
 }
 
-fn progress_reporter(tell: impl Fn(What)) -> impl FnMut(usize) {
-    let mut last = None;
-    move |received| {
+/// Reads a large response, and reports its progress. A slow one gives up its room until it is complete, so that it does not hold up other peers.
+async fn receive(
+    frames: &mut Frames<'_>,
+    len: usize,
+    room: &Arc<Semaphore>,
+    tell: impl Fn(What),
+) -> io::Result<(Bytes, Option<OwnedSemaphorePermit>)> {
+    let mut permit = Some(take(room, len).await);
+    let start = Instant::now();
+    let (mut reported_at, mut reported_bytes) = (start, 0);
+    let on_progress = |received| {
         let now = Instant::now();
-        let (at, bytes) = *last.get_or_insert((now, 0));
-        if received - bytes >= PROGRESS_BYTES && now - at >= PROGRESS_INTERVAL {
-            last = Some((now, received));
+        if received - reported_bytes >= PROGRESS_BYTES && now - reported_at >= PROGRESS_INTERVAL {
+            (reported_at, reported_bytes) = (now, received);
+            permit.take_if(|_| now - start >= ROOM_TIME_MAX);
             tell(What::Receiving);
         }
+    };
+    let frame = frames.body_with_progress(len, on_progress).await?;
+    if permit.is_none() {
+        permit = Some(take(room, len).await);
     }
+    Ok((frame, permit))
 }
 
 /// Room for an answer of `len` bytes; one that is larger than all room is let in alone.

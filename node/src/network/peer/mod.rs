@@ -33,7 +33,7 @@ const LOG_TARGET: &str = "klamm::peer";
 const CALLS_MAX: usize = 1024;
 /// How the client id of a node's requests begins. Its peers reserve memory for them.
 pub(crate) const CLIENT_ID_PREFIX: &str = "klamm-node-";
-/// Bytes of answers that may be on their way to the core, for all connections together.
+/// Bytes of responses that may be on their way to the core, for all connections together. Each connection may hold one slow response beyond that.
 const ANSWERS_BYTES_MAX: usize = 64 << 20;
 /// The pause after a connection that brought no answer, and the longest after many.
 const PAUSE_FIRST: Duration = Duration::from_millis(50);

@@ -143,7 +143,7 @@ async fn calls_are_written_before_the_first_is_answered_and_answered_in_order() 
 }
 
 #[tokio::test]
-async fn a_slow_response_is_reported_as_arriving_for_all_calls_on_its_connection() {
+async fn a_slow_response_is_reported_for_all_calls_on_its_connection_and_gives_up_its_room() {
     let (listener, peer) = listen().await;
     let mut caller = Caller::new();
     caller.fetch(1, &peer);
@@ -157,11 +157,19 @@ async fn a_slow_response_is_reported_as_arriving_for_all_calls_on_its_connection
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let inputs = tokio::select! {
-        () = send => panic!("no progress was reported"),
-        inputs = async { [caller.input().await, caller.input().await] } => inputs,
+    let receive = async {
+        loop {
+            let inputs = [caller.input().await, caller.input().await];
+            assert!(matches!(inputs, [Input::Receiving { call: CallId(1) }, Input::Receiving { call: CallId(2) }]), "{inputs:?}");
+            if caller.peers.room.available_permits() == ANSWERS_BYTES_MAX {
+                return;
+            }
+        }
     };
-    assert!(matches!(inputs, [Input::Receiving { call: CallId(1) }, Input::Receiving { call: CallId(2) }]), "{inputs:?}");
+    tokio::select! {
+        () = send => panic!("the response kept its room"),
+        () = receive => {}
+    }
 }
 
 #[tokio::test]
