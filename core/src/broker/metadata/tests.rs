@@ -1,7 +1,8 @@
 use super::snapshots::SnapshotFile;
 use super::{MetadataEvent, MetadataManager};
+use crate::broker::Effect;
 use crate::broker::context::Phase;
-use crate::broker::fixture::{Fixture, ME, T0, config, corrupt_at, found_metadata_log, partition, recovered, topic};
+use crate::broker::fixture::{Fixture, ME, PEER, T0, config, corrupt_at, found_metadata_log, partition, recovered, topic};
 use crate::broker::io::Halt;
 use crate::broker::replica::METADATA;
 use crate::config::Durability;
@@ -37,6 +38,27 @@ fn the_only_voter_elects_itself_and_commits_its_leader_change() {
     assert_eq!(f.cx.controller().map(|(id, _)| *id), Some(ME));
     assert_eq!((metadata.applied(), metadata.is_active()), (f.replicas.log(METADATA).unwrap().end(), false));
     assert!(metadata.applied() > Offset::ZERO);
+}
+
+#[test]
+fn a_response_that_is_arriving_outlasts_the_fetch_timeout() {
+    for (voters, is_observer) in [("2@b:9093", true), ("1@a:9093,2@b:9093,3@c:9093", false)] {
+        let mut f = Fixture::new(config(&[("controller.quorum.voters", voters)]), recovered(Vec::new(), &[]));
+        let mut metadata = f.open_metadata();
+        f.run_metadata(&mut metadata);
+        metadata.on_leader_hint(&mut f.cx, &f.replicas, LeaderEpoch(1), PEER, None);
+        f.run_metadata(&mut metadata);
+        metadata.fetch_if_idle(&mut f.cx, &f.replicas);
+        let (fetch, _) = f.calls().pop().unwrap();
+        for _ in 0..2 {
+            f.advance_ms(1100);
+            f.run_metadata(&mut metadata);
+            metadata.on_receiving(&mut f.cx, &f.replicas, fetch);
+        }
+        let is_cancelled = |effect: &Effect| matches!(effect, Effect::HangUp { call } if *call == fetch).then_some(());
+        assert!(f.take(is_cancelled).is_empty());
+        assert_eq!(f.calls().is_empty(), is_observer, "a voter asks for pre-votes");
+    }
 }
 
 #[test]

@@ -45,11 +45,11 @@ impl Caller {
 
     async fn answer(&mut self) -> Outcome {
         loop {
-            match self.input().await {
-                Input::Answer { call, outcome, batches } => return (call.0, outcome, batches),
-                Input::Receiving { .. } => {}
-                other => panic!("no answer: {other:?}"),
+            let input = self.input().await;
+            if let Input::Answer { call, outcome, batches } = input {
+                return (call.0, outcome, batches);
             }
+            assert!(matches!(input, Input::Receiving { .. }), "no answer: {input:?}");
         }
     }
 
