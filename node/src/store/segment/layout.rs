@@ -1,7 +1,7 @@
 //! The layout file of a segment: a checksummed record of what its batches do not prove, namely where offsets are skipped and which batch has the
 //! largest timestamp (docs/INTEGRITY.md). Most segments need none.
 //!
-//! Every valid entry is true of the segment, but entries may be missing. A corrupt one is ignored.
+//! Every valid entry is true of the segment, but entries may be missing. One flipped bit in an entry is corrected; other corrupt entries are ignored.
 
 use super::index::{Tail, relative, search};
 use crate::store::format::names::Kind;
@@ -28,11 +28,17 @@ pub(crate) struct Boundary {
 }
 
 impl Boundary {
-    fn decode(base: Offset, mut entry: &[u8]) -> Option<Self> {
-        (entry.len() == ENTRY_BYTES && entry.get_u32() == crc32c::crc32c(entry)).then(|| Self {
-            position: entry.get_u32().into(),
-            before: base.plus(entry.get_u32().into()),
-            offset: base.plus(entry.get_u32().into()),
+    /// Without the entry, a corrupt base offset next to its gap could pass. At this length, two valid entries differ in at least six bits.
+    fn decode(base: Offset, entry: &[u8]) -> Option<Self> {
+        let stored = u128::from_be_bytes(entry.try_into().ok()?);
+        let flips = std::iter::once(0).chain((0..u128::BITS).map(|bit| 1 << bit));
+        let is_valid = |entry: &[u8; ENTRY_BYTES]| entry[..4] == crc32c::crc32c(&entry[4..]).to_be_bytes();
+        let valid = flips.map(|flip: u128| (stored ^ flip).to_be_bytes()).find(is_valid)?;
+        let mut fields = &valid[4..];
+        Some(Self {
+            position: fields.get_u32().into(),
+            before: base.plus(fields.get_u32().into()),
+            offset: base.plus(fields.get_u32().into()),
         })
     }
 }
@@ -135,5 +141,24 @@ pub(crate) fn if_found<T>(opened: io::Result<T>) -> io::Result<Option<T>> {
     match opened {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         opened => opened.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_flipped_bit_of_an_entry_is_corrected_and_two_are_detected() {
+        let mut entries = Entries::default();
+        entries.note_batch(Offset(40), 543, Offset(54), Offset(55));
+        let entry = u128::from_be_bytes(entries.take()[..].try_into().unwrap());
+        let decode =
+            |flips: u128| Boundary::decode(Offset(40), &(entry ^ flips).to_be_bytes()).map(|it| (it.position, it.before, it.offset));
+        for first in 0..128 {
+            assert_eq!(decode(1 << first), Some((543, Offset(54), Offset(55))));
+            assert!((0..first).all(|second| decode(1 << first | 1 << second).is_none()));
+        }
+        assert_eq!(decode(entry), None, "all zeros");
     }
 }
