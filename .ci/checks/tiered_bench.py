@@ -1,6 +1,6 @@
 """Measures tiered storage with SeaweedFS on loopback, each figure beside its baseline. The client is `klamm bench`, with records of 1 KB.
 
-produce   throughput and CPU of one node with and without tiering, at full speed and at a rate that uploads sustain
+produce   throughput and CPU of one node with and without tiering, at full speed and at two rates that uploads sustain
 read      one consumer of a remote backlog, and parallel downloads of its objects, with 50 ms added to each request. The
           downloads are whole, in ranges, and in ranges that are relayed to a second socket (relay.py)
 memory    a node's peak memory while it uploads and serves a backlog, and with a million remote segments
@@ -36,6 +36,8 @@ from tiered_cluster import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED, TieredClust
 
 MB, RECORD_BYTES = 10**6, 1000
 DELAY_SECONDS, PROXY_PORT = 0.05, 170
+# Of the rate that uploads sustain without a consumer. On a small machine, the last can overload the node and fail.
+PACED_PERCENT = (50, 80)
 # What a node reads ahead with one request.
 RANGE_BYTES = 4 << 20
 REMOTE_ONLY = TIERED | {"local.retention.bytes": 0}
@@ -124,15 +126,20 @@ class Benchmarks:
                         sustained.append(self.megabytes / (time.monotonic() - start))
                         store_cpu.append((cpu_seconds(self.store.process) - store_start) / self.megabytes * 1000)
                     figures["node CPU", "ms per MB"][kind].append((cpu_seconds(cluster.processes[1]) - node_start) / self.megabytes * 1000)
-            rate = 0.8 * statistics.median(sustained)
+            for (name, unit), values in figures.items():
+                show(name, unit, ("local", values["local"]), ("tiered", values["tiered"]))
             print(f"uploads sustain {statistics.median(sustained):.0f} MB/s; the store's CPU: {statistics.median(store_cpu):.1f} ms per MB")
-            for kind, config in configs.items():
-                cluster.create(topic := f"{kind}-paced", [[1]] * 3, config)
-                paced = bench(cluster, topic, "e2e", "-s", RECORD_BYTES, "--rate", int(rate * MB / RECORD_BYTES), "--seconds", 5)
-                figures[f"produce and consume at {rate:.0f} MB/s", "MB/s"][kind].append(paced["megabytes_per_second"])
-                figures[f"end-to-end p99 at {rate:.0f} MB/s", "ms"][kind].append(paced["p99_ms"])
-        for (name, unit), values in figures.items():
-            show(name, unit, ("local", values["local"]), ("tiered", values["tiered"]))
+            for percent in PACED_PERCENT:
+                rate, paced = statistics.median(sustained) * percent / 100, {}
+                for kind, config in configs.items():
+                    cluster.create(topic := f"{kind}-paced-{percent}", [[1]] * 3, config)
+                    # SeaweedFS does not sync, and the writeback of earlier uploads would delay these commits.
+                    os.sync()
+                    paced[kind] = bench(cluster, topic, "e2e", "-s", RECORD_BYTES, "--rate", int(rate * MB / RECORD_BYTES), "--seconds", 5)
+                    if config:
+                        cluster.wait_uploaded(topic)
+                for name, unit, key in (("produce and consume", "MB/s", "megabytes_per_second"), ("end-to-end p99", "ms", "p99_ms")):
+                    show(f"{name} at {rate:.0f} MB/s", unit, ("local", [paced["local"][key]]), ("tiered", [paced["tiered"][key]]))
 
     def read(self) -> None:
         port, downloads = self.args.port + PROXY_PORT, self.args.downloads
