@@ -593,6 +593,10 @@ mutants! {
     ReplacedNotKept = "replaced-not-kept",
     /// The old segments of a log are deleted before it has replicated their offsets again.
     ReplacedDeletedEarly = "replaced-deleted-early",
+    /// In page-cache mode, a replica discards its log while the only other copy of its records is not synced.
+    SoleCopyUnsynced = "sole-copy-unsynced",
+    /// A replica that was written off takes no part in an election, although it still has the longest log.
+    WrittenOffForGood = "written-off-for-good",
 }
 
 #[cfg(feature = "sim")]

@@ -246,7 +246,7 @@ fn formerly_eligible(partition: &Partition, next: &Partition, rules: &Rules<'_>)
     let left = partition.isr.iter().chain(&partition.elr).filter(|id| !next.elr.contains(id));
     let mut members = Vec::new();
     for id in partition.leader.iter().filter(|_| next.isr.is_empty()).chain(&partition.last_known_elr).chain(left) {
-        if next.replicas.contains(id) && !next.isr.contains(id) && next.directory(*id) != Some(LOST) && !members.contains(id) {
+        if next.replicas.contains(id) && !next.isr.contains(id) && !members.contains(id) {
             members.push(*id);
         }
     }

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 /// Who tells of its replicas.
 struct Teller {
     broker: BrokerId,
-    /// Those that have all their records, though the directory where they lay is gone.
+    /// The replicas that still have their logs, although they are written off or their former directory is gone.
     kept: BTreeSet<PartitionId>,
 }
 
@@ -76,8 +76,10 @@ fn assign(draft: &mut Draft<'_>, teller: &Teller, dir: Uuid, id: PartitionId) ->
         // even be opened is given up.
         let is_needed = partition.leader == Some(broker) && partition.needs(broker, min) && !mutant!(GivenUpInNeed);
         let led_by_another = Target { election: Election::Another, ..Target::of(partition) };
-        let given_up =
-            Target { moved: Some((broker, directory::LOST)), lost: Some(broker), election, ..Target::of(partition) }.without(broker);
+        // Until it reports a new log, the old one may turn out to be the longest.
+        let emptied = Some(broker).filter(|_| !teller.kept.contains(&id) || mutant!(WrittenOffForGood));
+        let given_up = Target { moved: Some((broker, directory::LOST)), lost: Some(broker), emptied, election, ..Target::of(partition) };
+        let given_up = given_up.without(broker);
         if is_needed && draft.change(id, led_by_another) {
             probe!("a damaged log that the minimum needs is led by another replica");
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS);

@@ -26,8 +26,8 @@ pub mod directory {
     /// As [`LOST`], and nothing of the log can be read: an unclean election loses nothing by it. klamm's own, and only in requests.
     pub const UNOPENED: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 99]);
 
-    /// The replica has left, with all its records, a directory that its broker has no more; the same request says where it lies. klamm's own, and only in
-    /// requests.
+    /// The replica still has its log, although it is written off or its former directory is gone. The same request names its directory, or [`LOST`].
+    /// Only klamm uses this, and only in requests.
     pub const KEPT: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 98]);
 
     /// Whether no directory may have this identity.

@@ -506,7 +506,12 @@ impl Log {
 
     /// Whether a sync is due; the caller must then issue it. At most one is under way: the next covers all that came meanwhile.
     pub fn wants_sync(&mut self) -> bool {
-        let due = self.syncs_appends() && !self.syncing && self.synced < self.end;
+        self.syncs_appends() && self.begin_sync()
+    }
+
+    /// The same in either mode of durability.
+    pub(crate) fn begin_sync(&mut self) -> bool {
+        let due = !self.syncing && self.synced < self.end;
         self.syncing |= due;
         due
     }

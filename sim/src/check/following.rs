@@ -6,6 +6,7 @@ use super::rules::{Rules, Run};
 use crate::plan::current::{Fault, Plan, Spoilt};
 use crate::workload::operation::Operations;
 use crate::world::health::Health;
+use klamm_core::config::Durability;
 use klamm_core::id::Offset;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ impl Oracle {
     /// Switches the rules on.
     pub(crate) fn follow(&mut self, plan: &Plan, operations: Operations) {
         self.rules = Some(Box::new(Rules::new(Run::new(plan, operations))));
+        self.loses_page_cache = plan.durability == Durability::PageCache && plan.faults.iter().any(|(_, fault)| fault.takes_power());
         self.keeps_producers = !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Spoil { what: Spoilt::Producers, .. }));
     }
 

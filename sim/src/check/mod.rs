@@ -30,6 +30,7 @@ pub(crate) mod restore;
 mod retention;
 mod rules;
 mod settled;
+mod sole_copy;
 mod stale_logs;
 mod store;
 #[cfg(test)]
@@ -136,6 +137,8 @@ struct Seen {
     corruptions: Vec<corruption::Corruption>,
     /// The logs that are re-replicated after corruption, each with the end of the committed records that it had.
     replacing: SortedMap<PartitionId, Offset>,
+    /// Up to where each log is synced, in a run that loses a page cache.
+    synced: SortedMap<PartitionId, Offset>,
 }
 
 /// Sees everything.
@@ -157,6 +160,8 @@ pub struct Oracle {
     producer_ids: producer_ids::ProducerIds,
     /// No fault destroys producer snapshots, which are the only record of the producers of deleted batches.
     keeps_producers: bool,
+    /// One machine will lose the records that it has not synced.
+    loses_page_cache: bool,
     /// The offsets below which a producer can no longer retry a batch.
     retries_from: SortedMap<(PartitionId, ProducerId), Offset>,
     first_corrupted: Option<u32>,
@@ -195,6 +200,7 @@ impl Oracle {
             lost_disks: SortedMap::new(),
             producer_ids: producer_ids::ProducerIds::new(),
             keeps_producers: false,
+            loses_page_cache: false,
             retries_from: SortedMap::new(),
             first_corrupted: None,
             access: access::Access::default(),
@@ -362,6 +368,8 @@ impl Oracle {
     fn store(&mut self, node: u32, view: View<'_>, ticket: Ticket, op: &StoreOp) {
         self.stores.on_issued(node, ticket, op);
         self.see_replacement(node, view, op);
+        let verdict = self.see_discard(node, view, op);
+        self.judge(node, verdict);
         let seen = self.seen(node);
         match op {
             StoreOp::Create { log, .. } => {
@@ -535,6 +543,8 @@ impl Oracle {
                 seen.led.remove(&partition.id);
             }
             let Some(fingerprint) = fingerprint(view, partition) else { continue };
+            self.see_synced(node, partition);
+            let seen = self.seen(node);
             let before = seen.fingerprints.insert(partition.id, fingerprint);
             if before != Some(fingerprint) {
                 seen.logs.insert(partition.log, partition.id);

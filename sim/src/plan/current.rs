@@ -345,6 +345,7 @@ impl Plan {
             topics.iter_mut().for_each(|topic| topic.min_isr = 2);
             triggered_crash::as_it_joins(&mut faults, &topics, &mut rng::stream(self.seed, "reboot in proposal"));
         }
+        faults = fault::with_read_errors_at_losses(faults, self.durability, &mut rng::stream(self.seed, "read errors"));
         faults = fault::with_stalls(faults, &mut rng::stream(self.seed, "stalls"));
         faults = fault::with_stalled_disks(faults, &mut rng::stream(self.seed, "stalled disks"));
         faults.extend(super::delays::delays(self.transactions().is_some(), &mut rng::stream(self.seed, "message delays")));

@@ -593,18 +593,18 @@ pub(super) fn with_lost_second_disks(mut faults: Vec<(u64, Fault)>, rng: &mut Rn
 /// The lost disk may have had the only intact copy of a corrupt batch.
 pub(super) fn beside_wipes(faults: &mut Vec<(u64, Fault)>) {
     faults.retain(|(_, fault)| !matches!(fault, Fault::Rot { .. }));
-    shorten_read_errors(faults);
 }
 
-/// The store retries a read this often. One more error counts as corruption, and so as the loss of that copy.
-pub(crate) const READ_RETRIES: u32 = 2;
-
-pub(super) fn shorten_read_errors(faults: &mut [(u64, Fault)]) {
-    for (_, fault) in faults {
-        if let Fault::FailReads(count) = fault {
-            *count = (*count).min(READ_RETRIES);
+/// In half of the runs in which a copy is lost, reads fail shortly before or after each loss, often enough for replicas to be written off.
+pub(super) fn with_read_errors_at_losses(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
+    let is_loss = |fault: Fault| fault.takes_a_disk() || (durability == Durability::PageCache && fault.takes_power());
+    let losses: Vec<u64> = faults.iter().filter(|(_, fault)| is_loss(*fault)).map(|(at, _)| *at).collect();
+    if rng.random_bool(0.5) {
+        for at in losses.into_iter().flat_map(|at| [at; 3]) {
+            faults.push((rng.random_range(at - SECOND..at + SECOND / 2), Fault::FailReads(*pick(rng, &[3, 6, 12]))));
         }
     }
+    faults
 }
 
 fn of_cluster(kind: u32, durability: Durability, rng: &mut Rng) -> Fault {

@@ -69,6 +69,8 @@ pub(crate) enum Profile {
     Tiering,
     /// Tiered topics with a size limit.
     TieredRetention,
+    /// Read errors while another node loses a disk or its page cache.
+    Unreadable,
 }
 
 impl Profile {
@@ -127,6 +129,8 @@ impl Profile {
             Self::Tiering => tiering(plan),
             Self::TieredRetention if !matches!(plan.trim.and_then(|trim| trim.retention), Some(Retention::Bytes(_))) => return 1,
             Self::TieredRetention => 2 * tiering(plan),
+            Self::Unreadable if !plan.loses_a_copy() || !plan.is_light => return 0,
+            Self::Unreadable => faults * doubled_by(&[plan.durability == Durability::PageCache; 3]),
             Self::Stalls => faults * doubled_by(&[plan.disks > 1, plan.disks > 1, plan.lag_ms <= 1_000]),
             Self::Directories => {
                 let beside = [plan.reassign.is_some(), plan.move_dirs.is_some(), plan.relay > 0, plan.recall > 0];
@@ -169,6 +173,7 @@ impl Profile {
             Self::Directories => matches!(fault, F::BreakDisk { .. } | F::LoseSecondDisk { .. }),
             Self::Stalls => matches!(fault, F::StallDisk { .. }),
             Self::Returns => matches!(fault, F::BreakDisk { .. }),
+            Self::Unreadable => matches!(fault, F::FailReads(3..)),
             Self::FullDisks => matches!(fault, F::FillDisk { .. } | F::FillSecondDisk { .. } | F::NoSpaceFor { .. }),
             Self::Consumers | Self::Copies | Self::CatchUps | Self::Timeouts | Self::Deletions | Self::Outages => false,
             Self::Tiering | Self::TieredRetention => false,

@@ -32,7 +32,6 @@ pub(super) fn with(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &
 /// these runs all processes are killed just before.
 pub(super) fn losing_one(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     faults.retain(|(_, fault)| !fault.takes_a_disk());
-    super::fault::shorten_read_errors(&mut faults);
     let (at, after, down) = (rng.random_range(4 * SECOND..LOAD - 2 * SECOND), rng.random_range(0..200), rng.random_range(MS..2 * SECOND));
     faults.push((at, Fault::PowerLoss { after, down }));
     faults.extend(rng.random_bool(0.5).then_some((at - 1, Fault::KillMany { all: true, power: false, down: SECOND })));
@@ -61,7 +60,7 @@ pub(super) fn as_it_joins(faults: &mut [(u64, Fault)], topics: &[TopicKnobs], rn
 
 impl Fault {
     /// Whether it takes the power of one machine.
-    pub(super) fn takes_power(self) -> bool {
+    pub(crate) fn takes_power(self) -> bool {
         matches!(self, Self::PowerLoss { .. } | Self::RebootInProposal { .. })
     }
 }

@@ -106,7 +106,9 @@ impl ListOffsetsHandler {
                 };
                 let end = |leader: &Leader| if body.isolation_level == 1 { leader.stable() } else { leader.high() };
                 let list = |id, leader| {
-                    if body.replica_id.0 >= 0 {
+                    if body.replica_id.0 >= 0 && replicas.awaits_sync_for(image, id, (body.replica_id, -1)) {
+                        Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+                    } else if body.replica_id.0 >= 0 {
                         list_for_replica(replicas, id, leader, request.timestamp)
                     } else {
                         list_for_client(replicas, id, leader, end(leader), origin.version, request.timestamp)

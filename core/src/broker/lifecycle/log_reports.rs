@@ -36,7 +36,7 @@ impl Lifecycle {
         let report = |partition: &&Partition| {
             let (last_epoch, offset) = match &partition.role {
                 Role::Follower(follower) => (follower.log.epochs().latest(), follower.log.end()),
-                Role::Offline { loss: Loss::Log | Loss::Directory, .. } => (None, Offset::UNKNOWN),
+                Role::Offline { loss: Loss::Log | Loss::Given | Loss::Directory, .. } => (None, Offset::UNKNOWN),
                 Role::Opening | Role::Leader(_) | Role::Offline { .. } => return None,
             };
             Some(LogEnd {

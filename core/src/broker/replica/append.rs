@@ -192,6 +192,7 @@ impl ReplicaManager {
         log.synced_to(end);
         self.on_durable_end_moved(cx, image, id);
         self.submit(cx, id, Ops::default());
+        self.sync_if_under_min_isr(cx, id);
     }
 
     fn on_durable_end_moved(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {

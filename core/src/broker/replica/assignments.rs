@@ -7,6 +7,8 @@
 //! - Such a replica has been seen since the corruption was found. A broker that has died stays unfenced until its session ends.
 //! - `min.insync.replicas` can be met without it. Otherwise it only hands over leadership, and is reported once another replica is back in sync.
 //!
+//! It is also reported as `KEPT`, so that it stays in the last known ELR until its log is emptied.
+//!
 //! With unclean elections enabled, any replica is preferred to one whose log cannot be opened. Kafka's controller knows neither `UNOPENED`
 //! nor `KEPT`, so it gets neither.
 
@@ -17,7 +19,7 @@ use crate::broker::io::Lane;
 use crate::collections::{SortedMap, SortedSet};
 use crate::controller::{Image, directory};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, Uuid};
+use crate::id::{BrokerId, Offset, Uuid};
 use crate::partition::{Loss, Partition, PartitionId, Role};
 use crate::protocol::Response;
 use crate::time::Instant;
@@ -100,7 +102,8 @@ impl ReplicaManager {
                 moved_to.or(lost).filter(|_| is_electable)
             }
             Role::Leader(_) | Role::Follower(_)
-                if self.has_moved_from_removed_dir(cx, partition, assigned) && !cx.is_controller_kafka(image) =>
+                if (self.has_moved_from_removed_dir(cx, partition, assigned) || is_old_log(partition, assigned))
+                    && !cx.is_controller_kafka(image) =>
             {
                 Some(directory::KEPT)
             }
@@ -207,10 +210,16 @@ impl ReplicaManager {
         for (id, dir) in reports {
             let partition = &self.table[id];
             let yields_to_any_replica = partition.config.unclean_election && matches!(partition.role, Role::Offline { .. });
-            let dir =
-                if *dir == directory::LOST && yields_to_any_replica && !cx.is_controller_kafka(image) { directory::UNOPENED } else { *dir };
-            // `KEPT` is sent together with the real directory.
-            for dir in [dir].into_iter().chain((dir == directory::KEPT).then(|| cx.dir(partition.dir).id)) {
+            let has_log = !self.has_no_log(cx, partition) && !matches!(partition.role, Role::Offline { loss: Loss::Directory, .. });
+            // `KEPT` is sent together with another directory.
+            let (dir, second) = match *dir {
+                directory::KEPT => (directory::KEPT, Some(cx.dir(partition.dir).id)),
+                directory::LOST if cx.is_controller_kafka(image) => (directory::LOST, None),
+                directory::LOST if yields_to_any_replica => (directory::UNOPENED, None),
+                directory::LOST => (directory::LOST, has_log.then_some(directory::KEPT)),
+                actual => (actual, None),
+            };
+            for dir in [dir].into_iter().chain(second) {
                 dirs.entry(dir).or_default().entry(id.topic).or_default().push(PartitionData { partition_index: id.index });
             }
         }
@@ -223,10 +232,9 @@ impl ReplicaManager {
             Ok(Response::AssignReplicasToDirs(response)) if response.error_code == ErrorCode::NONE => {
                 let topics = response.directories.into_iter().flat_map(|dir| dir.topics);
                 let partitions = topics.flat_map(|topic| topic.partitions.into_iter().map(move |p| (topic.topic_id, p)));
-                partitions
-                    .filter(|(_, p)| p.error_code == ErrorCode::NONE)
-                    .map(|(topic, p)| PartitionId { topic, index: p.partition_index })
-                    .collect()
+                let results: Vec<_> = partitions.map(|(topic, p)| (PartitionId { topic, index: p.partition_index }, p.error_code)).collect();
+                let failed: SortedSet<PartitionId> = results.iter().filter(|(_, code)| !code.is_none()).map(|(id, _)| *id).collect();
+                results.into_iter().map(|(id, _)| id).filter(|id| !failed.contains(id)).collect()
             }
             Ok(_) | Err(_) => SortedSet::new(),
         };
@@ -242,6 +250,11 @@ impl ReplicaManager {
         self.assignments.queued.extend(rejected);
         self.timers.set(cx, RETRY, Timer::RetryAssignments);
     }
+}
+
+/// Whether a replica that was written off is online with the records that it had then.
+fn is_old_log(partition: &Partition, assigned: Uuid) -> bool {
+    assigned == directory::LOST && partition.open_log().is_some_and(|log| log.end() > Offset::ZERO)
 }
 
 /// The directory id that the metadata has for this broker's replica.

@@ -194,6 +194,7 @@ impl ReplicaManager {
         if !mutant!(HwStuckAfterShrink) {
             self.advance_high_watermark(cx, id);
         }
+        self.sync_if_under_min_isr(cx, id);
     }
 }
 

@@ -30,6 +30,7 @@ mod replaced;
 mod restart;
 mod roles;
 mod sequence_gaps;
+mod sole_copy;
 mod stale_logs;
 mod strays;
 mod table;

@@ -1,5 +1,6 @@
 //! Makes an online replica leader or follower, as the committed metadata says.
 
+use super::corruption::has_no_candidate;
 use super::events::{Leadership, ReplicaEvent};
 use super::{METADATA, ReplicaManager};
 use crate::broker::context::Context;
@@ -20,7 +21,8 @@ impl ReplicaManager {
     pub(super) fn update_role(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
         self.clear_risk_if_in_sync(cx, image, id);
         let (Some(state), Some(partition), me) = (image.partition(id), self.get(id), cx.me()) else { return };
-        if state.directory(me) == Some(directory::LOST) && partition.holds_damage() && !mutant!(GivenUpFollows) {
+        let is_written_off = state.directory(me) == Some(directory::LOST) && !mutant!(GivenUpFollows);
+        if is_written_off && partition.holds_damage() && !has_no_candidate(state, me) {
             // The metadata can arrive before the controller's response. If the replica followed with its corrupt log, it would rejoin the ISR.
             return self.on_written_off(cx, image, id);
         }
@@ -34,8 +36,10 @@ impl ReplicaManager {
         let leader = state.leader.filter(|leader| *leader != me || is_registered(cx, image) || mutant!(FormerLifeLeads));
         let leader = leader.filter(|leader| *leader != me || !self.awaits_manifest(image, id));
         // A follower without a directory assignment does not fetch, so nothing is committed on its account.
-        let (leads, followed) = (leader == Some(me), leader.filter(|_| is_assigned_to_dir(state, me)));
+        // Nor does one that is written off, so its log has records only if it is the old one.
+        let (leads, followed) = (leader == Some(me), leader.filter(|_| is_assigned_to_dir(state, me) && !is_written_off));
         match &partition.role {
+            Role::Offline { loss: Loss::Given, .. } if has_no_candidate(state, me) => self.reopen_written_off_log(cx, id),
             Role::Offline { loss: Loss::Given, .. } => self.replace_lost_replica(cx, image, id),
             Role::Opening | Role::Offline { loss: Loss::Log | Loss::Room | Loss::Directory, .. } => {}
             Role::Leader(leader) if leads && leader.epoch == state.leader_epoch => self.update_isr_from_metadata(cx, image, id, state),
@@ -82,6 +86,7 @@ impl ReplicaManager {
             self.propose_isr(id, state.isr.iter().copied().collect());
         }
         self.confirm_isr(image, id);
+        self.sync_if_under_min_isr(cx, id);
     }
 
     /// Leads the metadata log, whose high watermark the quorum decides. Returns `false` if the log is not online.

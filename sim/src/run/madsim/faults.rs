@@ -2,7 +2,6 @@
 
 use super::{Alarm, End, NodeState, Party, Runner, host, observe};
 use crate::plan::current::Fault;
-use crate::plan::fault::READ_RETRIES;
 use crate::plan::security::SASL_PORT;
 use crate::plan::{NODE, controller_endpoint, nodes};
 use crate::random::Random as _;
@@ -250,7 +249,7 @@ impl Runner {
         let sights = self.sights().await;
         let mut is_unsure = sights.0.len() < self.states.len();
         for disk in self.states.values().flat_map(|state| state.host.disks()) {
-            disk.faults(|faults| is_unsure |= faults.broken || faults.failing_reads > READ_RETRIES);
+            disk.faults(|faults| is_unsure |= faults.broken);
         }
         let mut spare: Vec<u32> = if matches!(fault, Fault::WipeVoter { .. }) {
             self.plan.voters().filter(|node| sights.can_spare_voter(nodes::owner(*node).node, &self.book.borrow().disks)).collect()

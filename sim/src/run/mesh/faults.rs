@@ -3,7 +3,6 @@
 use super::{Alarm, NodeState, Runner, formatted, with_second};
 use crate::cluster::mesh::{Garble, TriggeredCrash};
 use crate::plan::current::Fault;
-use crate::plan::fault::READ_RETRIES;
 use crate::plan::{NODE, SECOND, nodes};
 use crate::random::Random as _;
 use crate::run::injection::{self, ROLLING_PAUSE, Relay};
@@ -363,11 +362,11 @@ impl Runner {
         Some(self.some_node()).filter(|other| *other != node)
     }
 
-    /// Whether a node's disk may go: everything is elsewhere too, and can be read there. Whoever cannot read a record gives up its copy for another one.
+    /// Whether a node's disk may go: everything is on another node too, and none of those has a broken disk.
     fn can_spare(&mut self, node: u32) -> bool {
         let others = self.plan.brokers().filter(|other| *other != node).flat_map(|other| self.mesh.node(other).disks());
         let mut fails = false;
-        others.for_each(|disk| disk.faults(|faults| fails |= faults.broken || faults.failing_reads > READ_RETRIES));
+        others.for_each(|disk| disk.faults(|faults| fails |= faults.broken));
         !fails && self.mesh.oracle().can_spare(node)
     }
 

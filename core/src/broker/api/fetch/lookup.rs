@@ -98,6 +98,9 @@ impl<'a> Logs<'a> {
             probe!("a fetch comes from an earlier process of a follower");
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
+        if sender.replica.is_some_and(|replica| self.replicas.awaits_sync_for(self.metadata.image(), partition.id, replica)) {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
         if let Some(replica) =
             sender.rack.as_ref().and_then(|rack| preferred_replica(self.cx, self.metadata.image(), partition, request.offset, rack))
         {
