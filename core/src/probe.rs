@@ -597,6 +597,12 @@ mutants! {
     SoleCopyUnsynced = "sole-copy-unsynced",
     /// A replica that was written off takes no part in an election, although it still has the longest log.
     WrittenOffForGood = "written-off-for-good",
+    /// A tombstone's retention begins while another replica still has the records that it deletes.
+    HorizonIgnoresReplicas = "horizon-ignores-replicas",
+    /// A new controller fences a broker that is not a voter before that one can have found it.
+    ObserverGetsNoGrace = "observer-gets-no-grace",
+    /// A replica whose producer snapshots are all corrupt stays in use, without the producers of its deleted segments.
+    LostProducersIgnored = "lost-producers-ignored",
 }
 
 #[cfg(feature = "sim")]

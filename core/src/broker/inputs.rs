@@ -208,6 +208,10 @@ impl Broker {
             self.controller.on_response(cx, metadata, replicas, call, &outcome);
         } else if self.dir_health.awaits_call(call) {
             self.dir_health.on_response(cx, metadata.image(), replicas, call, outcome);
+        } else if self.maintenance.awaits_call(call) {
+            self.maintenance.on_response(cx, metadata.image(), replicas, (call, outcome), |partition| {
+                self.groups.is_loading(partition) || self.transactions.is_loading(partition) || self.share_state.is_loading(partition)
+            });
         } else if self.markers.awaits_call(call) {
             self.markers.on_response(cx, call, outcome);
         } else if self.persister.awaits_call(call) {

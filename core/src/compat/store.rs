@@ -9,7 +9,7 @@ use crate::wire::batch::Batch;
 use bytes::Bytes;
 
 macro_rules! subset {
-    ($Name:ident { $($Variant:ident $({ $($field:ident: $type:ty),* })? $(($value:ident: $inner:ty))?,)* }) => {
+    ($Name:ident { $($Variant:ident $({ $($field:ident: $type:ty),* $(; $added:ident = $default:expr)? })? $(($value:ident: $inner:ty))?,)* }) => {
         #[doc = concat!("The released form of [`op::", stringify!($Name), "`].")]
         #[allow(missing_docs)]
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -23,7 +23,7 @@ macro_rules! subset {
             #[inline]
             pub fn widen(self) -> op::$Name {
                 match self {
-                    $(Self::$Variant $({ $($field),* })? $(($value))? => op::$Name::$Variant $({ $($field),* })? $(($value))?,)*
+                    $(Self::$Variant $({ $($field),* })? $(($value))? => op::$Name::$Variant $({ $($field,)* $($added: $default)? })? $(($value))?,)*
                 }
             }
 
@@ -33,7 +33,7 @@ macro_rules! subset {
             #[allow(unreachable_patterns)]
             pub fn narrow(current: op::$Name) -> Option<Self> {
                 match current {
-                    $(op::$Name::$Variant $({ $($field),* })? $(($value))? => Some(Self::$Variant $({ $($field),* })? $(($value))?),)*
+                    $(op::$Name::$Variant $({ $($field,)* $($added: _)? })? $(($value))? => Some(Self::$Variant $({ $($field),* })? $(($value))?),)*
                     _ => None,
                 }
             }
@@ -51,7 +51,7 @@ subset! {
         Truncate { log: LogId, to: Offset },
         Restart { log: LogId, at: Offset },
         Discard { log: LogId, start: Offset, below: Offset },
-        Clean { log: LogId, dirty: Offset, until: Offset, terms: Box<Terms> },
+        Clean { log: LogId, dirty: Offset, until: Offset, terms: Box<Terms>; peers_cleaned = Offset(i64::MAX) },
         Reopen { log: LogId },
         Locate { log: LogId, from: Offset, until: Offset, max_bytes: u32 },
         Load { log: LogId, from: Offset, until: Offset, max_bytes: u32 },

@@ -42,6 +42,8 @@ pub struct Liveness {
     since: Instant,
     heard: SortedMap<BrokerId, Heard>,
     suspicions: SortedMap<BrokerId, Suspicion>,
+    /// The brokers that may not know of this controller yet, and until when their silence means nothing.
+    searching: SortedMap<BrokerId, Instant>,
 }
 
 /// What a broker said last.
@@ -87,7 +89,12 @@ impl Liveness {
     /// This controller has become the active one.
     #[must_use]
     pub fn new(now: Instant, session: Duration) -> Self {
-        Self { session, since: now, heard: SortedMap::new(), suspicions: SortedMap::new() }
+        Self { session, since: now, heard: SortedMap::new(), suspicions: SortedMap::new(), searching: SortedMap::new() }
+    }
+
+    /// Extends the first session of a broker that has to find this controller by itself.
+    pub(crate) fn await_discovery(&mut self, broker: BrokerId, until: Instant) {
+        self.searching.insert(broker, until);
     }
 
     /// Whether `broker` is unfenced and was heard of within its session.
@@ -193,7 +200,7 @@ impl Liveness {
     /// Kafka fences one after the other, which leaves only the last of an ISR eligible: after a change of controllers that may be the dead one, beside
     /// one that is merely slow to find its successor. Here they go together, unless the cluster keeps no ELR: then one must stay in the ISR.
     pub fn expire(&mut self, now: Instant, planner: &mut Planner<'_>) -> Plan<Vec<BrokerId>> {
-        let mut silent: Vec<_> = self.watched(planner.image).filter(|(heard, _)| now.since(*heard) >= self.session).collect();
+        let mut silent: Vec<_> = self.watched(planner.image).filter(|(expiry, _)| *expiry <= now).collect();
         silent.shared_sort();
         let most = if planner.image.has_elr() { silent.len() } else { 1 };
         let silent: Vec<BrokerId> = silent.into_iter().map(|(_, id)| id).take(most).collect();
@@ -225,12 +232,17 @@ impl Liveness {
     /// When [`Self::expire`] has to be called next.
     #[must_use]
     pub fn deadline(&self, image: &Image) -> Option<Instant> {
-        self.watched(image).map(|(heard, _)| heard.after(self.session)).min()
+        self.watched(image).map(|(expiry, _)| expiry).min()
     }
 
-    /// Who is not fenced, and when it was heard of.
+    /// The unfenced brokers, each with the end of its session.
     fn watched<'a>(&'a self, image: &'a Image) -> impl Iterator<Item = (Instant, BrokerId)> + 'a {
-        image.brokers().iter().filter(|(_, b)| !b.is_fenced).map(|(id, _)| (self.last_heard(*id), *id))
+        image.brokers().iter().filter(|(_, b)| !b.is_fenced).map(|(id, _)| (self.expiry(*id), *id))
+    }
+
+    fn expiry(&self, broker: BrokerId) -> Instant {
+        let searching = self.searching.get(&broker).filter(|_| !self.heard.contains_key(&broker));
+        searching.into_iter().copied().fold(self.last_heard(broker).after(self.session), Instant::max)
     }
 
     fn last_heard(&self, broker: BrokerId) -> Instant {

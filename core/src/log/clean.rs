@@ -1,7 +1,7 @@
 //! Log compaction policy: which records are removed, and which log is compacted next. The store does the file I/O.
 //!
 //! A record is kept until a newer one has the same key. A tombstone is kept until its batch's delete horizon, which is set by the first
-//! compaction that sees it (KIP-534). An empty batch is kept while producer state depends on it, or if it is the last compacted batch.
+//! compaction that sees it (KIP-534) after the other replicas have. An empty batch is kept while producer state depends on it, or if it is the last compacted batch.
 //! The records of an aborted transaction are removed. A marker is treated like a tombstone once nothing is left of its transaction.
 //! Batches that cannot be decoded are left unchanged.
 //!
@@ -64,6 +64,8 @@ pub struct Newest {
     spent_markers: Vec<Offset>,
     /// Each producer's last marker, which holds its epochs.
     last_markers: SortedMap<ProducerId, Offset>,
+    /// Only batches below this offset get a delete horizon.
+    peers_cleaned: Offset,
 }
 
 impl Newest {
@@ -85,7 +87,13 @@ impl Newest {
             clean_end: Offset::ZERO,
             spent_markers: Vec::new(),
             last_markers: SortedMap::new(),
+            peers_cleaned: Offset(i64::MAX),
         }
+    }
+
+    /// From `offset` on, another replica may still serve the records that a tombstone or marker removes, so its retention must not begin.
+    pub fn set_peers_cleaned(&mut self, offset: Offset) {
+        self.peers_cleaned = offset;
     }
 
     /// Supplies the outcomes of the transactions in the dirty section. Without them, transactional batches are left unchanged.
@@ -229,7 +237,8 @@ pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut 
         return Ok(Left::Whole);
     }
     let is_remembered = newest.needs(header, terms);
-    let fresh = (has_tombstone && horizon.is_none()).then(|| Timestamp(terms.wall.0.saturating_add(terms.delete_retention_ms)));
+    let needs_horizon = has_tombstone && horizon.is_none() && header.next_offset() <= newest.peers_cleaned;
+    let fresh = needs_horizon.then(|| Timestamp(terms.wall.0.saturating_add(terms.delete_retention_ms)));
     // So a committed batch stands behind each gap: whoever is in sync has that one's epoch, and is not told to cut within the gap.
     let is_last = header.next_offset() == newest.end;
     if !kept.contains(&true) && !is_remembered && !is_last {

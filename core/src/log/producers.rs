@@ -16,6 +16,9 @@ use crate::{mutant, probe};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::VecDeque;
 
+/// The reason of a `StoreFault::Damaged` for a log whose records are intact. `StoreOp::Reopen` then opens it without those producers.
+pub const SNAPSHOTS_LOST: &str = "all producer snapshots are corrupt or missing, and only they had the producers of the deleted segments";
+
 /// How many batches of a producer are remembered; a client has at most so many in flight.
 pub const BATCHES_REMEMBERED: usize = 5;
 

@@ -86,6 +86,8 @@ pub enum StoreOp {
         until: Offset,
         /// What else decides.
         terms: Box<Terms>,
+        /// The other replicas have compacted their logs up to here. Later tombstones and markers get no delete horizon yet.
+        peers_cleaned: Offset,
     },
     /// Closes the log and recovers it from its files, as at start.
     Reopen {
@@ -219,5 +221,13 @@ impl std::fmt::Display for StoreFault {
             Self::Closed => f.write_str("an earlier append to the log failed"),
             Self::Gone => f.write_str("the log or file does not exist"),
         }
+    }
+}
+
+impl StoreFault {
+    /// Whether the log lacks nothing but [the producers of its deleted segments](super::producers::SNAPSHOTS_LOST).
+    #[must_use]
+    pub fn is_loss_of_snapshots(&self) -> bool {
+        matches!(self, Self::Damaged { why, .. } if why == super::producers::SNAPSHOTS_LOST)
     }
 }

@@ -250,6 +250,8 @@ impl<F: Fs> Directory<F> {
         remove_if_there(fs, CLEAN_FILE).await?;
         let mut points = self.offsets(POINTS_FILE).await?;
         points.remove(folder);
+        self.bounds.update(folder, |bound| bound.needs_snapshot = false).await?;
+        self.bounds.flush().await?;
         replace(fs, POINTS_FILE, checkpoint::encode(&points).into()).await?;
         remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await
     }

@@ -120,8 +120,9 @@ impl Worker {
                 let committer = Arc::clone(&self.committer);
                 log.enqueue_call(move |log| committer.sync(log, op));
             }),
-            StoreOp::Clean { log, dirty, until, terms } => {
-                self.write(log, op, |log, op| log.enqueue_call(move |log| compaction::begin(log, op, Order { dirty, until, terms })));
+            StoreOp::Clean { log, dirty, until, terms, peers_cleaned } => {
+                let order = Order { dirty, until, terms, peers_cleaned };
+                self.write(log, op, |log, op| log.enqueue_call(move |log| compaction::begin(log, op, order)));
             }
             StoreOp::Roll { log, at } => self.change(log, op, move |committer, log, op| async move {
                 log.finish(op, operations::roll(&committer, &log, at).await);

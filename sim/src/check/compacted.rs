@@ -12,7 +12,7 @@ use bytes::Bytes;
 use klamm_core::broker::View;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::coordinator::Rebuilt;
-use klamm_core::id::{LogId, Offset, PartitionIndex, ProducerId, Ticket};
+use klamm_core::id::{BrokerId, LogId, Offset, PartitionIndex, ProducerId, Ticket};
 use klamm_core::invariant::Verdict;
 use klamm_core::log::Log;
 use klamm_core::log::clean::Terms;
@@ -43,6 +43,8 @@ pub(super) struct Keys {
     cleaned_at: i64,
     /// No replica has been cleaned beyond this offset.
     cleaned_until: Offset,
+    /// The same for each node.
+    cleaned_by: SortedMap<u32, Offset>,
 }
 
 /// `producer.id.expiration.ms`
@@ -181,11 +183,11 @@ impl Tombstones {
         self.waiting.extend(tombstones.map(|record| (record.offset, horizon)));
     }
 
-    /// The log is to be cleaned below `until`. Returns those that may go.
-    pub(super) fn clean(&mut self, until: Offset, terms: &Terms) -> SortedSet<Offset> {
+    /// The log is to be cleaned below `until`, and gets new delete horizons only below `dated`. Returns those that may go.
+    pub(super) fn clean(&mut self, (until, dated): (Offset, Offset), terms: &Terms) -> SortedSet<Offset> {
         self.cleaned = self.cleaned.max(until);
         let mut gone = SortedSet::new();
-        for (offset, horizon) in self.waiting.range_mut(..until) {
+        for (offset, horizon) in self.waiting.range_mut(..until).filter(|(offset, horizon)| **offset < dated || horizon.is_some()) {
             // A cleaning that ends early dates nothing, and the next one may do so by a clock that has gone back.
             let fresh = terms.wall.0.saturating_add(terms.delete_retention_ms);
             if terms.wall.0 >= *horizon.insert(horizon.map_or(fresh, |known| known.min(fresh))) && !terms.keeps_tombstones {
@@ -218,7 +220,7 @@ impl Oracle {
         node: u32,
         view: View<'_>,
         (ticket, log): (Ticket, LogId),
-        until: Offset,
+        (until, dated): (Offset, Offset),
         terms: &Terms,
     ) -> Verdict {
         let Some(partition) = view.by_log(log) else { return Ok(()) };
@@ -226,11 +228,21 @@ impl Oracle {
         let active = partition.open_log().map_or(until, |log| log.segments().active().base);
         let seen = self.seen(node);
         seen.cleaning.insert(ticket, log);
-        let expired = seen.replicas.entry(id).or_default().tombstones.clean(until, terms);
+        let expired = seen.replicas.entry(id).or_default().tombstones.clean((until, dated), terms);
         if let Some(keys) = self.truths.get_mut(&id).and_then(|truth| truth.keys.as_mut()) {
             keys.expired.extend(expired);
             keys.cleaned_at = keys.cleaned_at.max(terms.wall.0);
             keys.cleaned_until = keys.cleaned_until.max(until);
+            keys.cleaned_by.entry(node).and_modify(|cleaned| *cleaned = until.max(*cleaned)).or_insert(until);
+            let cleaned = |peer: &BrokerId| keys.cleaned_by.get(&peer.0.cast_unsigned()).copied().unwrap_or_default();
+            let is_klamm = |peer: &BrokerId| {
+                view.image().brokers().get(peer).is_some_and(|it| it.features.keys().any(|name| name.starts_with("klamm.")))
+            };
+            let mut peers = view.image().partition(id).into_iter().flat_map(|state| &state.replicas);
+            if let Some(peer) = peers.find(|peer| cleaned(peer) < dated.min(until) && is_klamm(peer)) {
+                let what = format!("set delete horizons for offsets that another replica has not compacted [broker {peer}]");
+                return Err(format!("{}: {what}", partition.folder()));
+            }
         }
         if until > high.min(active) {
             let what =

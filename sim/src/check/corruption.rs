@@ -5,9 +5,10 @@ use klamm::store::MetaProperties;
 use klamm_core::broker::View;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::directory;
-use klamm_core::id::Offset;
+use klamm_core::id::{Offset, Uuid};
 use klamm_core::log::checkpoint::RECOVERY_FLOOR_FILE;
 use klamm_core::log::replaced;
+use klamm_core::partition::PartitionId;
 use klamm_core::store::op::StoreOp;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,7 +17,8 @@ use std::ops::Range;
 pub(crate) const ESSENTIAL_FILES: [&str; 4] = [ELECTION_FILE, RECOVERY_FLOOR_FILE, "void-logs", MetaProperties::FILE];
 
 /// Reports that name no log, and the faults that can cause each. No crash can: files are replaced atomically, and frames are synced in order.
-const CAUSES: [(&str, &[&str]); 9] = [
+const CAUSES: [(&str, &[&str]); 10] = [
+    ("a log has lost the producers of its deleted segments", &["spoil"]),
     ("a checkpoint file was no good", &["spoil"]),
     ("a producer snapshot was no good", &["spoil"]),
     ("a metadata snapshot is corrupt at startup", &["spoil"]),
@@ -57,6 +59,20 @@ impl Oracle {
     pub(crate) fn on_corrupted(&mut self, node: u32, corruption: Corruption) {
         self.first_corrupted.get_or_insert(node);
         self.seen(node).corruptions.push(corruption);
+    }
+
+    /// Corrupt files beside a log may have made it unusable.
+    pub(crate) fn on_replica_destroyed(&mut self, node: u32, folder: &str, id: PartitionId) {
+        self.on_corrupted(node, Corruption { folder: folder.to_owned(), offsets: Offset::ZERO..Offset::ZERO });
+        self.lost(node, Uuid::ZERO, [id].into());
+        self.destroyed.insert(id);
+    }
+
+    /// The partitions whose election may be waiting for such a log, with their topics.
+    pub(crate) fn awaiting_destroyed(&self) -> BTreeMap<PartitionId, String> {
+        let image = &self.newest.1;
+        let waits = |id: &&PartitionId| image.partition(**id).is_some_and(|it| it.isr.is_empty() && it.elr.is_empty());
+        self.destroyed.iter().filter(waits).filter_map(|id| Some((*id, image.topic_by_id(id.topic)?.name.to_string()))).collect()
     }
 
     /// A second node is corrupted only in the same partitions as the first. A majority of the voters must keep their metadata logs.

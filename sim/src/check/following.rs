@@ -3,7 +3,7 @@
 use super::Oracle;
 use super::features::Features;
 use super::rules::{Rules, Run};
-use crate::plan::current::{Fault, Plan, Spoilt};
+use crate::plan::current::Plan;
 use crate::workload::operation::Operations;
 use crate::world::health::Health;
 use klamm_core::config::Durability;
@@ -15,7 +15,7 @@ impl Oracle {
     pub(crate) fn follow(&mut self, plan: &Plan, operations: Operations) {
         self.rules = Some(Box::new(Rules::new(Run::new(plan, operations))));
         self.loses_page_cache = plan.durability == Durability::PageCache && plan.faults.iter().any(|(_, fault)| fault.takes_power());
-        self.keeps_producers = !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Spoil { what: Spoilt::Producers, .. }));
+        self.keeps_producers = true;
     }
 
     /// The run's clock has reached `now`, in ns.

@@ -158,13 +158,15 @@ pub struct Oracle {
     /// What was durable of the metadata log on disks that are lost.
     lost_disks: SortedMap<Voter, Offset>,
     producer_ids: producer_ids::ProducerIds,
-    /// No fault destroys producer snapshots, which are the only record of the producers of deleted batches.
+    /// No last replica has lost its producer snapshots, which are the only record of the producers of deleted batches.
     keeps_producers: bool,
     /// One machine will lose the records that it has not synced.
     loses_page_cache: bool,
     /// The offsets below which a producer can no longer retry a batch.
     retries_from: SortedMap<(PartitionId, ProducerId), Offset>,
     first_corrupted: Option<u32>,
+    /// The partitions of which corrupt files may have made a replica unusable.
+    destroyed: BTreeSet<PartitionId>,
     access: access::Access,
     stores: store::Stores,
     coordinators: Option<Box<coordinators::Coordinators>>,
@@ -203,6 +205,7 @@ impl Oracle {
             loses_page_cache: false,
             retries_from: SortedMap::new(),
             first_corrupted: None,
+            destroyed: BTreeSet::new(),
             access: access::Access::default(),
             stores: store::Stores::default(),
             coordinators: None,
@@ -338,6 +341,7 @@ impl Oracle {
             Effect::Note { text, .. } => {
                 self.see_note(node, text);
                 self.see_replacement_on_full_disk(node, view, text);
+                self.keeps_producers &= !text.contains("opening the log without producer snapshots");
                 self.see_kept_log(node, view, text);
             }
             Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
@@ -398,8 +402,8 @@ impl Oracle {
                     }
                 }
             }
-            StoreOp::Clean { log, until, terms, .. } => {
-                let verdict = self.see_cleaning(node, view, (ticket, *log), *until, terms);
+            StoreOp::Clean { log, until, terms, peers_cleaned, .. } => {
+                let verdict = self.see_cleaning(node, view, (ticket, *log), (*until, *peers_cleaned), terms);
                 self.judge(node, verdict);
             }
             StoreOp::Truncate { log, to } => {

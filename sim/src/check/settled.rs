@@ -70,6 +70,15 @@ impl Oracle {
         !self.is_loss_untold(node) && held.all(|(id, p)| p.isr.iter().chain(&p.elr).any(|member| keeps(p, *member) && has_log(id, *member)))
     }
 
+    /// The node's replicas whose committed records another member of the ISR or ELR has too, by folder.
+    pub(crate) fn replicated(&self, node: u32) -> BTreeMap<String, PartitionId> {
+        let (image, me) = (&self.newest.1, BrokerId(node as i32));
+        let is_held = |p: &Decided| p.isr.iter().chain(&p.elr).any(|it| *it != me && !p.removing.contains(it) && is_at_hand(image, p, *it));
+        let partitions = image.topics().flat_map(|topic| topic.partitions.iter().map(move |(index, p)| (topic, *index, p)));
+        let replicated = partitions.filter(|(.., p)| p.replicas.contains(&me) && is_held(p) && !self.is_loss_untold(node));
+        replicated.map(|(topic, index, _)| (format!("{}-{index}", topic.name), PartitionId { topic: topic.id, index })).collect()
+    }
+
     /// Whether another node than this one has lost something, and the controller does not know yet.
     #[must_use]
     pub fn is_loss_untold(&self, node: u32) -> bool {

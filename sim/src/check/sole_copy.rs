@@ -26,6 +26,9 @@ impl Oracle {
         if needed <= *at || holders.len() > 1 || holders.iter().any(is_synced) || self.may_lose(view.image(), id) {
             return Ok(());
         }
-        Err(format!("{}: discarded committed records that only one other replica has, and not synced [up to offset {needed}]", partition.folder()))
+        Err(format!(
+            "{}: discarded committed records that only one other replica has, and not synced [up to offset {needed}]",
+            partition.folder()
+        ))
     }
 }

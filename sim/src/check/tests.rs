@@ -215,10 +215,10 @@ fn a_tombstone_may_go_when_a_cleaner_had_found_it_for_long_enough() {
         segment_bytes: 0,
         key_bytes: 0,
     };
-    assert!(tombstones.clean(Offset(2), &terms(1_000)).is_empty());
-    assert!(tombstones.clean(Offset(3), &terms(1_099)).is_empty());
-    assert_eq!(tombstones.clean(Offset(3), &terms(1_100)), [Offset(1)].into());
-    assert_eq!(tombstones.clean(Offset(3), &terms(1_200)), [Offset(2)].into());
+    assert!(tombstones.clean((Offset(2), Offset(2)), &terms(1_000)).is_empty());
+    assert!(tombstones.clean((Offset(3), Offset(3)), &terms(1_099)).is_empty());
+    assert_eq!(tombstones.clean((Offset(3), Offset(3)), &terms(1_100)), [Offset(1)].into());
+    assert_eq!(tombstones.clean((Offset(3), Offset(3)), &terms(1_200)), [Offset(2)].into());
 }
 
 /// Seed 761 of three nodes: a voter's fetch had told its leader of records, and they became committed when its disk was gone.
@@ -548,7 +548,8 @@ fn who_is_elected_by_the_quorum_holds_all_that_is_committed() {
 #[test]
 fn a_log_is_cleaned_only_where_it_is_committed_and_sealed() {
     let terms = log(0).terms(&following(0, 0).config, Timestamp(0), 0, false);
-    let cleans = |active, until| oracle().see_cleaning(1, broker(active, 9).view(), (Ticket(0), LogId(0)), Offset(until), &terms);
+    let cleans =
+        |active, until| oracle().see_cleaning(1, broker(active, 9).view(), (Ticket(0), LogId(0)), (Offset(until), Offset::ZERO), &terms);
     cleans(7, 5).unwrap();
     says("compacted up to offset 7, but the high watermark is 5", cleans(7, 7));
     says("compacted up to offset 5, but the high watermark is 5 and the active segment starts at 3", cleans(3, 5));

@@ -192,6 +192,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::MoveForgetsAborts | M::MoveEndsEarly => Profile::Moves,
         M::MoveForgetsProducers | M::MoveWhileCompacting => Profile::Copies,
         M::CatchUpMissesTombstones | M::CatchUpForgotten => Profile::CatchUps,
+        M::LostProducersIgnored => Profile::Spoilt,
         M::SpoiltProducersNone | M::SpoiltEpochsNone | M::FileChecksumIgnored => Profile::Spoilt,
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
         M::CorruptionTakenForTorn | M::RecoveringVoterVotes => Profile::Rot,
@@ -237,6 +238,7 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::LocalDiskTimesOut | M::AckBeforeReadable | M::LogNotAwaited | M::MaxTimestampDeleted => 1,
         M::ThrottledFetchHasRecords | M::ReconnectEndsThrottle => 1,
         M::UnreachableLeaderStays => 4,
+        M::ObserverGetsNoGrace => 5,
         _ => 3,
     }
 }

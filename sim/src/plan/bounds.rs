@@ -26,6 +26,8 @@ pub(crate) struct Bounds {
     pub(crate) quorum_fetch: Duration,
     /// From the failure of the active controller until all nodes know its successor, with three rounds of voting.
     pub(crate) election: Duration,
+    /// How long a new controller may wait for a broker that is not a voter.
+    pub(crate) discovery: Duration,
 }
 
 impl Plan {
@@ -46,6 +48,7 @@ impl Plan {
             disk_stall: ms(if self.seed.is_multiple_of(3) { 500 } else { 2_000 }),
             quorum_fetch: ms(fetch),
             election: 2 * (ms(fetch) + ms(timeout)) + 3 * (2 * ms(election) + ms(backoff)),
+            discovery: ms(fetch + (timeout + 500) * (self.voters().count() as u64 / 2) + backoff + 500),
         }
     }
 }

@@ -129,8 +129,7 @@ impl Plan {
         // A clock that jumps by an hour lets offsets expire of groups that were empty for a moment.
         let jumps = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::ClockJump(by) if *by > 5_000));
         let idles = rng::stream(seed, "idle").random_ratio(1, 4) && !plan.groups.is_empty() && !jumps;
-        let deletes_segments = plan.trim.is_some() || plan.tiering.is_some();
-        let faults = fault::with_spoilt_files(plan.faults, deletes_segments, &mut rng::stream(seed, "spoilt files"));
+        let faults = fault::with_spoilt_files(plan.faults, &mut rng::stream(seed, "spoilt files"));
         let faults = fault::with_missing_space(faults, plan.durability, &mut rng::stream(seed, "missing space"));
         let plan = Self { idles, faults, ..plan }.under(Traffic::Mixed);
         if rng::stream(seed, "disks").random_ratio(1, 4) { plan.with_two_disks() } else { plan }
@@ -221,7 +220,7 @@ impl Plan {
     /// Whether copies may be gone, or bad, that are then filled anew.
     #[must_use]
     pub fn fills_anew(&self) -> bool {
-        let takes = |fault: &Fault| matches!(fault, Fault::FailReads(_) | Fault::Rot { .. }) || fault.takes_a_disk();
+        let takes = |fault: &Fault| matches!(fault, Fault::FailReads(_) | Fault::Rot { .. } | Fault::Spoil { .. }) || fault.takes_a_disk();
         self.nodes > 1 && self.faults.iter().any(|(_, fault)| takes(fault))
     }
 

@@ -542,12 +542,12 @@ fn at_starts(faults: &mut Vec<(u64, Fault)>, most: u32, rng: &mut Rng, mut fault
     faults.shared_sort();
 }
 
-/// In a quarter of the runs files are spoilt. Where records are `deleted`, a snapshot may be all that remembers a producer.
-pub(super) fn with_spoilt_files(mut faults: Vec<(u64, Fault)>, deleted: bool, rng: &mut Rng) -> Vec<(u64, Fault)> {
+/// In a quarter of the runs files are spoilt.
+pub(super) fn with_spoilt_files(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     use Spoilt as S;
     let kinds = [S::Producers, S::Index, S::Epochs, S::Points, S::Highs, S::Metadata];
     if rng.random_ratio(1, 4) {
-        at_starts(&mut faults, 6, rng, |rng| Fault::Spoil { what: *pick(rng, &kinds[usize::from(deleted)..]), pick: rng.random() });
+        at_starts(&mut faults, 6, rng, |rng| Fault::Spoil { what: *pick(rng, &kinds), pick: rng.random() });
     }
     faults
 }

@@ -1,5 +1,6 @@
 //! The clients that a plan starts with, and their settings.
 
+use crate::cluster::mesh::kafka_dialect::KafkaDialect;
 use crate::plan::SECOND;
 use crate::plan::current::{Fault, Plan};
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
@@ -265,8 +266,9 @@ pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::Kept {
     let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(_)));
     let drifted = if drifts { 2 * drifted(plan) } else { 0 };
     let kept = compacted::Kept::new(knobs, jumps(plan).map(i64::abs).sum::<i64>() + drifted);
-    // As in Kafka, a consumer can read a value from one replica after another has removed its tombstone. `check::compacted` checks each replica.
-    if plan.brokers().count() > 1 && knobs.has_short_retention() { compacted::Kept { tombstones_ms: 0, ..kept } } else { kept }
+    // Kafka does not tell how far it has compacted, so a consumer can read a value from it after another replica has removed the tombstone.
+    let has_kafka = plan.brokers().count() > 1 && KafkaDialect::of(plan).is_some_and(KafkaDialect::lacks_extensions);
+    if has_kafka && knobs.has_short_retention() { compacted::Kept { tombstones_ms: 0, ..kept } } else { kept }
 }
 
 /// Who writes to the compacted topic, and who reads it all the time.

@@ -4,7 +4,7 @@ use super::Origin;
 use super::delayed::tokens_of;
 use super::max_timestamp::MaxTimestamp;
 use crate::broker::context::{Context, Operations, StoreOutcome};
-use crate::broker::replica::{ReplicaManager, check_leader_epoch};
+use crate::broker::replica::{CLEANED_TIMESTAMP, ReplicaManager, check_leader_epoch};
 use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::error::ErrorCode;
@@ -115,6 +115,11 @@ impl ListOffsetsHandler {
                     }
                 };
                 let mut response = ListOffsetsPartitionResponse { partition_index: request.partition_index, ..Default::default() };
+                let wants_cleaned = body.replica_id.0 >= 0 && request.timestamp == CLEANED_TIMESTAMP && !duplicates.contains(&key);
+                if let Some(log) = wants_cleaned.then(|| replicas.log(replicas.resolve(image, key.0, key.1)?)).flatten() {
+                    pending.partitions.push(ListOffsetsPartitionResponse { offset: log.cleaned(), ..response });
+                    continue;
+                }
                 match leader.and_then(|(id, leader)| Ok((id, leader, list(id, leader)?))) {
                     Ok((.., Listed::Offset(epoch, offset))) => {
                         (response.leader_epoch, response.timestamp, response.offset) = (epoch, Timestamp::NONE, offset)

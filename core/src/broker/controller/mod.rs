@@ -88,7 +88,7 @@ impl QuorumController {
         probe!("a controller becomes active");
         cx.info(format!("this node is now the active controller (epoch {})", metadata.quorum().map_or(LeaderEpoch(-1), Quorum::epoch)));
         metadata.activate(cx, replicas);
-        (self.sessions, self.demotions) = (Some(sessions::Sessions::new(cx)), Demotions::new(cx.now()));
+        (self.sessions, self.demotions) = (Some(sessions::Sessions::new(cx, metadata)), Demotions::new(cx.now()));
         let mut records: Vec<Entry> = cx.planner(metadata.planned()).activate().into_iter().map(Entry::from).collect();
         // Only a new cluster has any.
         if !records.is_empty() {

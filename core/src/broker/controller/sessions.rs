@@ -7,7 +7,7 @@ use super::{QuorumController, Timer};
 use crate::broker::config::ms;
 use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Context, LOCAL, broker_peer};
 use crate::broker::io::{Lane, Unreachable};
-use crate::broker::metadata::MetadataManager;
+use crate::broker::metadata::{FETCH_WAIT_MAX, MetadataManager};
 use crate::broker::replica::ReplicaManager;
 use crate::collections::SortedMap;
 use crate::controller::{Image, Liveness, Plan};
@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// The delay before the next probe of a broker that accepted the connection and closed it. An exiting process does that.
 const PROBE_RETRY: Duration = Duration::from_millis(20);
+/// The time for a broker that has found the controller to connect and send a heartbeat.
+const FIRST_HEARTBEAT: Duration = Duration::from_millis(500);
 
 /// State that the active controller keeps in memory only.
 #[derive(Clone, Debug)]
@@ -31,9 +33,22 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    pub(super) fn new(cx: &Context) -> Self {
-        Self { liveness: Liveness::new(cx.now(), ms(cx.config().session_timeout_ms.into())), connections: SortedMap::new() }
+    pub(super) fn new(cx: &Context, metadata: &MetadataManager) -> Self {
+        let mut liveness = Liveness::new(cx.now(), ms(cx.config().session_timeout_ms.into()));
+        let voters: Vec<BrokerId> = metadata.quorum().into_iter().flat_map(|quorum| quorum.voters().iter()).map(|voter| voter.id).collect();
+        let until = cx.now().after(discovery_time(cx, voters.len()));
+        for broker in metadata.image().brokers().keys().filter(|id| !voters.contains(id) && !mutant!(ObserverGetsNoGrace)) {
+            liveness.await_discovery(*broker, until);
+        }
+        Self { liveness, connections: SortedMap::new() }
     }
+}
+
+/// A new leader announces itself only to the voters. Another node first gives up on the previous leader, and may then wait for each voter that is down.
+fn discovery_time(cx: &Context, voters: usize) -> Duration {
+    let config = cx.quorum_config();
+    let unreachable = u32::try_from(voters / 2).unwrap_or(u32::MAX);
+    config.fetch_timeout + (config.request_timeout + FETCH_WAIT_MAX) * unreachable + config.election_backoff_max + FIRST_HEARTBEAT
 }
 
 impl QuorumController {

@@ -3,12 +3,13 @@
 //! Only committed, sealed and old enough records are compacted (`log::clean`). After each run the cleaner pauses until its I/O fits
 //! `log.cleaner.io.max.bytes.per.second`. Source: Kafka's `LogCleaner` and `LogCleanerManager`.
 
-use crate::broker::context::{Context, Phase, StoreOutcome};
+use super::peer_progress::PeerProgress;
+use crate::broker::context::{CallOutcome, Context, Phase, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
 use crate::broker::storage::LogManager;
 use crate::collections::SortedSet;
 use crate::controller::Image;
-use crate::id::{Offset, Ticket};
+use crate::id::{CallId, Offset, Ticket};
 use crate::log::Log;
 use crate::log::clean::Dirt;
 use crate::partition::{Partition, PartitionId};
@@ -23,6 +24,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 enum State {
     #[default]
     Idle,
+    /// The other replicas of the next log are being asked how far they have compacted it.
+    Asking(PartitionId),
     /// The store is compacting a log whose dirty section starts at `dirty`.
     Running {
         ticket: Ticket,
@@ -36,6 +39,7 @@ enum State {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cleaner {
     state: State,
+    peers: PeerProgress,
     /// Logs whose last run failed or made no progress. They are skipped until the next periodic check.
     failed: SortedSet<PartitionId>,
     /// Logs that are due but lack the disk space for their copy. Each is logged once.
@@ -61,12 +65,7 @@ impl Cleaner {
         if self.state != State::Idle || cx.phase() != Phase::Running || !cx.property::<bool>(image, "log.cleaner.enable") {
             return;
         }
-        // A coordinator whose replay took longer than tombstones are retained would miss some.
-        let candidates = replicas
-            .table()
-            .values()
-            .filter(|p| p.config.cleanup.compact && !p.holds_damage() && !self.failed.contains(&p.id) && !is_replaying(p))
-            .filter(|p| replicas.may_compact(p.id));
+        let candidates = replicas.table().values().filter(|p| is_candidate(replicas, p, &is_replaying) && !self.failed.contains(&p.id));
         let due: Vec<(&Partition, &Log, Dirt)> = candidates.filter_map(|p| Some((p, p.open_log()?, dirt_if_due(cx, p)?))).collect();
         let logged = std::mem::take(&mut self.short_of_space);
         let feasible = due.into_iter().filter(|(p, log, dirt)| {
@@ -82,13 +81,48 @@ impl Cleaner {
             }
             has_space
         });
-        let Some((partition, log, dirt)) = feasible.max_by_key(|(.., dirt)| dirt.ppm()) else { return };
-        let (id, life) = (partition.id, partition.life);
+        let Some((id, dirt)) = feasible.max_by_key(|(.., dirt)| dirt.ppm()).map(|(partition, _, dirt)| (partition.id, dirt)) else {
+            return;
+        };
+        if self.peers.ask(cx, image, replicas, id) {
+            self.state = State::Asking(id);
+        } else {
+            self.clean(cx, image, replicas, id, dirt);
+        }
+    }
+
+    pub(super) fn awaits_call(&self, call: CallId) -> bool {
+        self.peers.awaits(call)
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        (call, outcome): (CallId, CallOutcome),
+        is_replaying: impl Fn(&Partition) -> bool,
+    ) {
+        let State::Asking(id) = self.state else { unreachable!("the cleaner has calls in flight only while it asks") };
+        if !self.peers.on_response(replicas, id, call, &outcome) {
+            return;
+        }
+        self.state = State::Idle;
+        let partition = replicas.get(id).filter(|p| cx.phase() == Phase::Running && is_candidate(replicas, p, &is_replaying));
+        match partition.and_then(|partition| dirt_if_due(cx, partition)) {
+            Some(dirt) => self.clean(cx, image, replicas, id, dirt),
+            None => self.clean_dirtiest(cx, image, replicas, is_replaying),
+        }
+    }
+
+    fn clean(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, id: PartitionId, dirt: Dirt) {
+        let Some((partition, log)) = replicas.get(id).zip(replicas.log(id)) else { return };
+        let (life, peers_cleaned) = (partition.life, self.peers.cleaned(cx, image, id));
         let keeps_tombstones = replicas.must_keep_tombstones(cx, image, id, dirt.until);
         let terms =
             Box::new(log.terms(&partition.config, cx.wall(), cx.property(image, "log.cleaner.dedupe.buffer.size"), keeps_tombstones));
         probe!("a log is cleaned");
-        let ticket = cx.store(StoreOp::Clean { log: log.id(), dirty: dirt.from, until: dirt.until, terms });
+        let ticket = cx.store(StoreOp::Clean { log: log.id(), dirty: dirt.from, until: dirt.until, terms, peers_cleaned });
         self.state = State::Running { ticket, id, life, dirty: dirt.from };
         replicas.begin_compaction(cx, id, dirt.until, keeps_tombstones);
     }
@@ -124,6 +158,11 @@ impl Cleaner {
         let rate: f64 = cx.property(image, "log.cleaner.io.max.bytes.per.second");
         Some(Duration::try_from_secs_f64(cleaned.bytes as f64 / rate.max(1.0)).unwrap_or(PAUSE_MAX).min(PAUSE_MAX))
     }
+}
+
+/// A coordinator whose replay took longer than tombstones are retained would miss some.
+fn is_candidate(replicas: &ReplicaManager, partition: &Partition, is_replaying: impl Fn(&Partition) -> bool) -> bool {
+    partition.config.cleanup.compact && !partition.holds_damage() && !is_replaying(partition) && replicas.may_compact(partition.id)
 }
 
 fn dirt_if_due(cx: &Context, partition: &Partition) -> Option<Dirt> {

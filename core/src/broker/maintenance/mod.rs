@@ -1,16 +1,17 @@
 //! `LogMaintenance`: the background tasks on local logs, which are retention, producer expiry, compaction and scrubbing.
 
 mod cleaner;
+mod peer_progress;
 mod retention;
 mod scrubber;
 
 pub use scrubber::ScrubGauges;
 
 use super::config::{SmallFiles, period};
-use super::context::{Context, Deadline, StoreOutcome, TimerKind, Timers};
+use super::context::{CallOutcome, Context, Deadline, StoreOutcome, TimerKind, Timers};
 use super::replica::ReplicaManager;
 use crate::controller::Image;
-use crate::id::Ticket;
+use crate::id::{CallId, Ticket};
 use crate::partition::Partition;
 use std::time::Duration;
 
@@ -115,6 +116,21 @@ impl LogMaintenance {
         } else if let Some(pause) = self.cleaner.on_cleaned(cx, image, replicas, outcome) {
             self.timers.set(cx, pause, Timer::ResumeCleaner);
         }
+    }
+
+    pub(crate) fn awaits_call(&self, call: CallId) -> bool {
+        self.cleaner.awaits_call(call)
+    }
+
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        (call, outcome): (CallId, CallOutcome),
+        is_replaying: impl Fn(&Partition) -> bool,
+    ) {
+        self.cleaner.on_response(cx, image, replicas, (call, outcome), is_replaying);
     }
 
     pub(crate) fn scrub_gauges(&self, cx: &Context, replicas: &ReplicaManager) -> ScrubGauges {

@@ -3,6 +3,7 @@ use crate::broker::coordination::GroupRuntime;
 use crate::broker::fixture::{
     Fixture, ME, PEER, T0, at_ms, batch, config, corrupt_at, found_log, found_metadata_log, partition, recovered, topic, topic_config,
 };
+use crate::broker::io::Unreachable;
 use crate::broker::replica::{Leadership, METADATA};
 use crate::config::{Durability, TopicConfig};
 use crate::id::{LeaderEpoch, LogId, Offset, Ticket};
@@ -14,6 +15,7 @@ use crate::partition::{OFFSETS_TOPIC, Partition};
 use crate::store::op::{StoreOp, Stored};
 use crate::store::{Cleaned, StoreFault};
 use crate::time::Timestamp;
+use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
 use crate::wire::batch::Compression;
 use crate::wire::record::{BatchBuilder, Identity, Payload};
 
@@ -29,6 +31,8 @@ fn four_segments() -> Recovered {
 struct Test {
     f: Fixture,
     maintenance: LogMaintenance,
+    /// What `PEER` answers to the cleaner, if anything.
+    peer_cleaned: Option<Offset>,
 }
 
 impl Test {
@@ -36,7 +40,7 @@ impl Test {
     fn new(name: &str, properties: &[(&str, &str)]) -> Self {
         let mut f = Fixture::new(config(properties), recovered(vec![found_log(&format!("{name}-0"), Ok(four_segments()))], &[])).running();
         f.apply([topic(name)]);
-        Self { f, maintenance: LogMaintenance::default() }
+        Self { f, maintenance: LogMaintenance::default(), peer_cleaned: None }
     }
 
     fn follower(policy: &str, high: i64) -> Self {
@@ -47,9 +51,16 @@ impl Test {
     }
 
     fn fire(&mut self, timer: Timer, is_replaying: impl Fn(&Partition) -> bool) {
-        let Self { f, maintenance } = self;
+        let Self { f, maintenance, .. } = self;
         maintenance.timers.set_at(at_ms(0), timer);
-        maintenance.on_timer(&mut f.cx, &f.image, &mut f.replicas, is_replaying);
+        maintenance.on_timer(&mut f.cx, &f.image, &mut f.replicas, &is_replaying);
+        for (call, _) in f.calls().into_iter().filter(|(call, _)| maintenance.awaits_call(*call)).collect::<Vec<_>>() {
+            let partitions = vec![ListOffsetsPartitionResponse { offset: self.peer_cleaned.unwrap_or_default(), ..Default::default() }];
+            let topics = vec![ListOffsetsTopicResponse { name: f.replicas.table()[&T0].topic.to_string(), partitions }];
+            let outcome =
+                self.peer_cleaned.map(|_| ListOffsetsResponse { topics, ..Default::default() }.into()).ok_or(Unreachable::TimedOut);
+            maintenance.on_response(&mut f.cx, &f.image, &mut f.replicas, (call, outcome), &is_replaying);
+        }
     }
 
     /// The compaction that has been submitted, with its range of offsets.
@@ -265,5 +276,14 @@ fn periodic_tasks_are_always_scheduled() {
         let mut maintenance = maintenance.clone();
         maintenance.timers.cancel_all(lost);
         panics(&format!("a periodic task is not scheduled: {name}"), || maintenance.check_timers());
+    }
+}
+
+#[test]
+fn delete_horizons_are_set_only_as_far_as_the_other_replica_has_compacted() {
+    for (answer, limit) in [(Some(Offset(20)), Offset(20)), (None, Offset::ZERO)] {
+        let mut test = Test { peer_cleaned: answer, ..Test::follower("compact", 40) };
+        test.fire(Timer::Clean, |_| false);
+        assert!(test.f.op(|op| matches!(op, StoreOp::Clean { until: Offset(30), peers_cleaned, .. } if *peers_cleaned == limit)).is_some());
     }
 }

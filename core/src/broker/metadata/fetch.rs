@@ -20,7 +20,7 @@ use crate::{mutant, probe};
 use std::time::Duration;
 
 /// Kafka's `raft.MAX_FETCH_WAIT_MS`.
-const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
+pub(crate) const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct FetchState {

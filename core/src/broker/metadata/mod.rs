@@ -14,6 +14,8 @@ mod snapshot_receiver;
 mod snapshot_server;
 mod snapshots;
 
+pub(crate) use fetch::FETCH_WAIT_MAX;
+
 use super::config::{SmallFiles, period};
 use super::context::{CallOutcome, Calls, Context, Deadline, Operations, Phase, StoreOutcome, TimerKind, Timers};
 use super::io::Fetched;

@@ -232,7 +232,8 @@ impl ReplicaManager {
             Ok(Response::AssignReplicasToDirs(response)) if response.error_code == ErrorCode::NONE => {
                 let topics = response.directories.into_iter().flat_map(|dir| dir.topics);
                 let partitions = topics.flat_map(|topic| topic.partitions.into_iter().map(move |p| (topic.topic_id, p)));
-                let results: Vec<_> = partitions.map(|(topic, p)| (PartitionId { topic, index: p.partition_index }, p.error_code)).collect();
+                let results: Vec<_> =
+                    partitions.map(|(topic, p)| (PartitionId { topic, index: p.partition_index }, p.error_code)).collect();
                 let failed: SortedSet<PartitionId> = results.iter().filter(|(_, code)| !code.is_none()).map(|(id, _)| *id).collect();
                 results.into_iter().map(|(id, _)| id).filter(|id| !failed.contains(id)).collect()
             }

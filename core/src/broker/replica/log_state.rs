@@ -57,7 +57,7 @@ pub(super) enum LogState {
 impl LogState {
     fn can_become(self, next: Self) -> bool {
         match next {
-            Self::Opening => matches!(self, Self::Online | Self::Offline(Loss::Room | Loss::Given)),
+            Self::Opening => matches!(self, Self::Online | Self::Offline(Loss::Room | Loss::Log | Loss::Given)),
             Self::Truncating { .. } => matches!(self, Self::Online | Self::Offline(Loss::Room)),
             Self::Online => self != Self::Online,
             // From `Opening`: a metadata log that is corrupt at startup.
@@ -288,6 +288,7 @@ impl ReplicaManager {
         let (why, loss) = match fault {
             StoreFault::Full | StoreFault::Closed => return self.wait_for_space(cx, id, shape),
             StoreFault::Offline { why, .. } => (format!("its log directory is offline: {why}"), Loss::Directory),
+            StoreFault::Damaged { .. } if fault.is_loss_of_snapshots() => return self.on_snapshots_lost(cx, image, id),
             StoreFault::Damaged { at, why } => (format!("it is corrupt at offset {at}: {why}"), Loss::Log),
             StoreFault::Gone => ("its log is missing".to_owned(), Loss::Directory),
         };

@@ -18,6 +18,7 @@ mod events;
 mod isr;
 mod log_state;
 mod lost_logs;
+mod lost_snapshots;
 mod moves;
 mod newer_leaders;
 mod offset_query;
@@ -40,7 +41,7 @@ pub(crate) use append::Appended;
 pub(crate) use at_risk::is_metadata_current;
 pub(crate) use events::{Leadership, MetadataLogEvent, ReplicaEvent};
 pub(crate) use isr::IsrResult;
-pub(crate) use offset_query::LogBound;
+pub(crate) use offset_query::{CLEANED_TIMESTAMP, LogBound};
 pub use pending_moves::PENDING_MOVES_FILE;
 pub(crate) use remote::{CachedBlock, RemoteRead};
 pub(crate) use table::ReplicaTable;
@@ -220,7 +221,10 @@ impl ReplicaManager {
         self.storage.start(cx);
         self.storage.drop_unclaimed_high_watermarks();
         self.checkpoint_all(cx, image);
-        self.ids().into_iter().for_each(|id| self.check_assignment(cx, image, id));
+        for id in self.ids() {
+            self.open_without_snapshots_if_last(cx, image, id);
+            self.check_assignment(cx, image, id);
+        }
         self.send_assignments(cx, image);
         self.watch_pending_moves(cx);
     }

@@ -256,7 +256,11 @@ impl ReplicaManager {
             for (dir, found) in self.storage.claim(&folder) {
                 // An empty log may have no durable bound to verify its topic id against, and nothing to keep the replica offline for.
                 let is_empty = found.state.as_ref().is_ok_and(|log| log.end == Offset::ZERO);
-                self.dispose_of_stray(cx, image, dir, found, has_snapshot || is_empty);
+                // Its topic id may be corrupt. A new log is harmless in its place if the controller counts only on other replicas.
+                let is_replaceable = image.partition(id).is_some_and(|state| {
+                    state.is_held_by_others(cx.me()) && !state.isr.contains(&cx.me()) && !state.elr.contains(&cx.me())
+                });
+                self.dispose_of_stray(cx, image, dir, found, has_snapshot || is_empty || is_replaceable);
             }
             if self.add_in_offline_dir(cx, &spec) {
                 continue;

@@ -20,6 +20,7 @@ impl ReplicaManager {
     /// Brings a replica's role in line with the metadata. Does nothing if it is up to date.
     pub(super) fn update_role(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
         self.clear_risk_if_in_sync(cx, image, id);
+        self.open_without_snapshots_if_last(cx, image, id);
         let (Some(state), Some(partition), me) = (image.partition(id), self.get(id), cx.me()) else { return };
         let is_written_off = state.directory(me) == Some(directory::LOST) && !mutant!(GivenUpFollows);
         if is_written_off && partition.holds_damage() && !has_no_candidate(state, me) {

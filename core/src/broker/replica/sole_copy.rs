@@ -1,7 +1,7 @@
 //! With `log.durability=page-cache`, a leader whose ISR is below `min.insync.replicas` syncs its committed records (docs/adr/0004).
 //!
 //! A replica outside the ISR may discard its log once the leader answers it, because that log is corrupt or compaction has overtaken it. One power
-//! loss could then destroy the only other copy. So such a replica gets no answer before the sync has completed.
+//! loss could then destroy the only other copy. So it gets no such answer before the sync has completed.
 
 use super::{Operation, ReplicaManager};
 use crate::broker::context::Context;
@@ -27,7 +27,7 @@ impl ReplicaManager {
         }
     }
 
-    /// Whether a replica's request must be rejected for now. `broker_epoch` is -1 if the request has none.
+    /// Whether a replica must not discard its log yet. `broker_epoch` is -1 if the request has none.
     pub(crate) fn awaits_sync_for(&self, image: &Image, id: PartitionId, (replica, broker_epoch): (BrokerId, i64)) -> bool {
         let Some(isr) = self.leader(id).and_then(unsynced_isr) else { return false };
         // The registration that this broker has not seen yet may have taken the replica out of the ISR.

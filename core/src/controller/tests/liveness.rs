@@ -407,3 +407,16 @@ fn what_a_replica_fetched_while_it_was_given_up_counts_for_nothing() {
     assert_eq!(told(&mut c, 2, t, dir(2)), E::NONE);
     assert!(c.partition(t).leader_epoch > given_up, "its leader forgets how far it was");
 }
+
+#[test]
+fn only_the_first_session_of_a_broker_that_must_find_the_controller_is_longer() {
+    let mut c = Cluster::of(3);
+    let until = c.now.after(3 * SESSION);
+    c.liveness = Liveness::new(c.now, SESSION);
+    [2, 3].into_iter().for_each(|id| c.liveness.await_discovery(BrokerId(id), until));
+    c.beat(2);
+    c.pass(SESSION);
+    assert_eq!(c.expire(), ids(&[1, 2]));
+    c.pass(2 * SESSION);
+    assert_eq!(c.expire(), ids(&[3]));
+}

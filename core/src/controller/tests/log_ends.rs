@@ -1,10 +1,11 @@
 //! Elections when every eligible replica has restarted uncleanly.
 
-use super::cluster::{Cluster, ids};
+use super::cluster::{Cluster, dir, ids};
 use crate::controller::features::{ISR_CONFIRMATION, LOG_END_REPORTS};
-use crate::controller::{LogEnd, LogEnds};
-use crate::id::{BrokerId, LeaderEpoch, Offset};
+use crate::controller::{LogEnd, LogEnds, directory};
+use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::partition::PartitionId;
+use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData};
 use crate::wire::api::broker_registration::Feature;
 use crate::wire::api::elect_leaders::ElectLeadersRequest;
 use crate::wire::api::unregister_broker::UnregisterBrokerRequest;
@@ -111,4 +112,26 @@ fn unregistering_the_only_eligible_replica_elects_no_other() {
     c.isr(t, &[1]);
     c.bench.run(|planner| planner.unregister_broker(&UnregisterBrokerRequest { broker_id: BrokerId(1) }));
     assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 1)]), [None]);
+}
+
+fn assign(c: &mut Cluster, t: PartitionId, broker: i32, dirs: &[Uuid]) {
+    let topics = vec![TopicData { topic_id: t.topic, partitions: vec![PartitionData { partition_index: t.index }] }];
+    let directories = dirs.iter().map(|id| DirectoryData { id: *id, topics: topics.clone() }).collect();
+    let request = AssignReplicasToDirsRequest { broker_id: BrokerId(broker), broker_epoch: c.broker(broker).epoch, directories };
+    c.bench.run(|planner| planner.assign_replicas_to_dirs(&request));
+}
+
+#[test]
+fn a_written_off_replica_is_awaited_until_it_reports_its_old_log_or_a_new_one() {
+    for (dirs, leader) in [(vec![directory::KEPT, dir(2)], 2), (vec![dir(2)], 1)] {
+        let (mut c, mut ends) = (Cluster::empty(), LogEnds::default());
+        (1..=2).for_each(|id| start_uncleanly(&mut c, id, 1));
+        let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
+        assign(&mut c, t, 2, &[directory::LOST, directory::KEPT]);
+        c.fence(1);
+        start_uncleanly(&mut c, 1, 2);
+        assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 5)]), [None]);
+        assign(&mut c, t, 2, &dirs);
+        assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 5), (2, 0, 9)])[1], Some(leader));
+    }
 }

@@ -274,3 +274,14 @@ fn a_marker_outlives_the_records_of_its_transaction_by_the_retention_of_tombston
     assert_eq!(bases(&compacted(&log, 5, &terms(10 + RETENTION, &[]))), [0, 1, 4]);
     assert_eq!(bases(&compacted(&log, 5, &terms(10 + RETENTION, &[2]))), [0, 1, 3, 4], "it has the epoch of a known producer");
 }
+
+#[test]
+fn a_tombstone_gets_its_horizon_only_when_the_other_replicas_have_compacted_it() {
+    let batches = [plain(0, &[("a", Some("1"))]), plain(1, &[("a", None)])];
+    for (peers_cleaned, is_dated) in [(1, false), (2, true)] {
+        let mut newest = newest(&batches);
+        newest.set_peers_cleaned(Offset(peers_cleaned));
+        assert_eq!(left_of(&batches[0], &newest, &terms(0, &[])), Left::Nothing);
+        assert_eq!(left_of(&batches[1], &newest, &terms(0, &[])) != Left::Whole, is_dated);
+    }
+}

@@ -42,6 +42,7 @@ pub(crate) struct Order {
     pub(crate) dirty: Offset,
     pub(crate) until: Offset,
     pub(crate) terms: Box<Terms>,
+    pub(crate) peers_cleaned: Offset,
 }
 
 /// Begins a compaction, unless one is running. Only the log's writer may call it.
@@ -84,6 +85,7 @@ impl Cleaner<'_> {
     /// Compacts as far as there is memory for keys, and returns that offset.
     async fn clean(&mut self, segments: Vec<(Segment, Offset)>) -> Result<Offset, StoreFault> {
         let mut newest = Newest::with_salt(self.order.terms.key_bytes, self.log.cx.salt());
+        newest.set_peers_cleaned(self.order.peers_cleaned);
         let dirty = self.read_keys(&segments, &mut newest).await?;
         let newest = Arc::new(newest);
         let segments: Vec<_> = segments.into_iter().filter(|(segment, _)| segment.base < dirty).collect();

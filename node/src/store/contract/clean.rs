@@ -31,7 +31,7 @@ fn clean(dirty: i64, until: i64, segment_bytes: u32) -> StoreOp {
         segment_bytes,
         key_bytes: 1 << 20,
     };
-    StoreOp::Clean { log: LOG, dirty: Offset(dirty), until: Offset(until), terms: Box::new(terms) }
+    StoreOp::Clean { log: LOG, dirty: Offset(dirty), until: Offset(until), terms: Box::new(terms), peers_cleaned: Offset(until) }
 }
 
 impl<F: Fs + Clone> Subject<F> {
@@ -161,7 +161,7 @@ pub(super) async fn whoever_cuts_or_deletes_waits_for_no_cleaning<F: Fs + Clone>
         let mut s = if delete { Subject::again(fs).await.0 } else { Subject::compactable(fs).await };
         let log = if delete { klamm_core::id::LogId(0) } else { LOG };
         let StoreOp::Clean { terms, .. } = clean(0, 30, 1) else { unreachable!("just made") };
-        let cleaning = s.issue(StoreOp::Clean { log, dirty: Offset(0), until: Offset(30), terms });
+        let cleaning = s.issue(StoreOp::Clean { log, dirty: Offset(0), until: Offset(30), terms, peers_cleaned: Offset(30) });
         let other = s.issue(if delete { StoreOp::Delete { log, aside: false } } else { StoreOp::Truncate { log, to: Offset(32) } });
         for _ in 0..2 {
             match s.store.completion().await {

@@ -22,6 +22,8 @@ pub(crate) struct Bound {
     /// The leader epoch of the last synced batch, or a later one after a truncation; -1 if there is no batch.
     pub(crate) epoch: LeaderEpoch,
     pub(crate) cleaned: CleanedSize,
+    /// The log has lost its first segments, and a producer snapshot has their producers.
+    pub(crate) needs_snapshot: bool,
 }
 
 /// The total size of the cleaned segments with base offsets in `from..until`. Their offsets have gaps, so only this shows that batches are missing.
@@ -45,7 +47,7 @@ impl CleanedSize {
 impl Bound {
     /// The bound of an empty log that starts at `at`.
     pub(crate) fn empty(topic: Uuid, at: Offset) -> Self {
-        Self { topic, start: at, end: at, epoch: LeaderEpoch(-1), cleaned: CleanedSize::default() }
+        Self { topic, start: at, end: at, epoch: LeaderEpoch(-1), cleaned: CleanedSize::default(), needs_snapshot: false }
     }
 
     /// The bound of a log of which only the end is known.
@@ -67,6 +69,7 @@ impl Bound {
         slot.put_u64(self.cleaned.bytes);
         slot.put_u16(u16::try_from(folder.len()).expect("a folder name has at most 255 bytes"));
         slot.put_slice(folder.as_bytes());
+        slot.put_u8(self.needs_snapshot.into());
         slot.resize(SLOT_BYTES, 0);
         let crc = crc32c::crc32c(&slot[CRC_BYTES..]);
         slot[..CRC_BYTES].copy_from_slice(&crc.to_be_bytes());
@@ -81,8 +84,8 @@ impl Bound {
         let topic = Uuid(slot.get_u128().to_be_bytes());
         let (start, end, epoch) = (Offset(slot.get_i64()), Offset(slot.get_i64()), LeaderEpoch(slot.get_i32()));
         let cleaned = CleanedSize { from: Offset(slot.get_i64()), until: Offset(slot.get_i64()), bytes: slot.get_u64() };
-        let bound = Self { topic, start, end, epoch, cleaned };
         let length = usize::from(slot.get_u16());
+        let bound = Self { topic, start, end, epoch, cleaned, needs_snapshot: slot.get(length) == Some(&1) };
         let folder = str::from_utf8(slot.get(..length)?).ok()?;
         (is_log_folder(folder) && !folder.contains('/')).then(|| (folder.to_owned(), bound))
     }
@@ -95,7 +98,8 @@ mod tests {
     #[test]
     fn a_record_reads_back_and_any_flipped_byte_invalidates_it() {
         let cleaned = CleanedSize { from: Offset(3), until: Offset(9), bytes: 500 };
-        let bound = Bound { topic: Uuid(*b"0123456789abcdef"), start: Offset(3), end: Offset(1 << 40), epoch: LeaderEpoch(7), cleaned };
+        let empty = Bound::empty(Uuid(*b"0123456789abcdef"), Offset(3));
+        let bound = Bound { end: Offset(1 << 40), epoch: LeaderEpoch(7), cleaned, needs_snapshot: true, ..empty };
         let folder = format!("{}-10", "t".repeat(249));
         let slot = bound.encode(&folder);
         assert_eq!(Bound::decode(&slot), Some((folder, bound)));

@@ -53,7 +53,8 @@ impl Leftovers {
 
     /// After recovery, and before any log is written to. Returns the files that wait for a log that has not opened.
     pub(crate) async fn settle(self, fs: &AnyFs, logs: &[FoundLog]) -> io::Result<Self> {
-        let is_any_corrupt = logs.iter().any(|log| matches!(log.state, Err(StoreFault::Damaged { .. })));
+        let is_any_corrupt =
+            logs.iter().any(|log| matches!(&log.state, Err(fault @ StoreFault::Damaged { .. }) if !fault.is_loss_of_snapshots()));
         let (mut waiting, mut obsolete) = (Self::default(), Self::default());
         for (name, folder) in self.0 {
             match logs.iter().find(|log| Some(&log.name) == folder.as_ref()) {

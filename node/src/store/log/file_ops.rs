@@ -11,6 +11,7 @@ use crate::store::format::names::{EPOCHS_FILE, offset_of, parent, snapshot_path}
 use crate::store::format::replace::replace;
 use crate::store::format::replaced;
 use crate::store::queue::SerialQueue;
+use crate::store::recovery::first_snapshot;
 use crate::sys::fs::{AnyFs, Open};
 use bytes::Bytes;
 use klamm_core::collections::SortedSet;
@@ -131,6 +132,7 @@ impl Log {
             }
             Change::DeleteSegments { bases, first_kept } => {
                 let snapshots = self.state().segments_mut().map(|segments| segments.take_snapshots_below(*first_kept)).unwrap_or_default();
+                first_snapshot::require(&self.dir, &self.folder, *first_kept).await?;
                 raise_starts(&self.dir, [(self.folder.clone(), *first_kept)].into()).await?;
                 outcome(
                     &self.dir,

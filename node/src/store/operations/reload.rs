@@ -3,7 +3,7 @@
 use crate::store::commit::Committer;
 use crate::store::log::Log;
 use crate::store::permits::Activity;
-use crate::store::recovery::{self, restart::restart_at};
+use crate::store::recovery::{self, first_snapshot, reconcile, restart::restart_at};
 use crate::store::recovery::{How, InvalidTail, Loaded};
 use klamm_core::id::Offset;
 use klamm_core::store::op::{Outcome, Stored};
@@ -11,7 +11,14 @@ use std::sync::Arc;
 
 pub(crate) async fn reopen(committer: &Arc<Committer>, log: &Arc<Log>) -> Outcome {
     committer.release(log).await;
-    rewrite(log, async { load(log, How::Scan { point: log.dir.point(&log.folder).unwrap_or(Offset::ZERO) }).await }).await
+    let lacks_snapshots = log.state().refusal().is_loss_of_snapshots();
+    rewrite(log, async {
+        if lacks_snapshots {
+            first_snapshot::release(&log.dir, &log.folder).await?;
+        }
+        load(log, How::Scan { point: log.dir.point(&log.folder).unwrap_or(Offset::ZERO) }).await
+    })
+    .await
 }
 
 /// Empties the log, and continues it at `at`.
@@ -47,6 +54,9 @@ pub(super) async fn load(log: &Log, how: How) -> Outcome {
     let start = log.state().start();
     let loaded = async {
         let loaded = recovery::load(&log.dir, &log.folder, how, InvalidTail::Truncate, start, &log.cx.options).await?;
+        if reconcile::needs_snapshot(&log.folder, &loaded.recovered) {
+            log.dir.bounds.update(&log.folder, |bound| bound.needs_snapshot = true).await.map_err(|error| log.dir.bounds_failed(&error))?;
+        }
         log.dir.advance_bound(&log.folder, loaded.segments.end(), loaded.segments.epoch()).await.map(|()| loaded)
     };
     let Loaded { segments, recovered } = loaded.await.inspect_err(|_| log.state().unload())?;

@@ -39,7 +39,7 @@ use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::Recovered;
 use klamm_core::log::epochs::Epochs;
-use klamm_core::log::producers::Producers;
+use klamm_core::log::producers::{Producers, SNAPSHOTS_LOST};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::StoreFault;
 use klamm_core::{mutant, probe};
@@ -235,7 +235,12 @@ impl<'a> Loader<'a> {
         }
         self.complete_producers(&mut inventory, &walks, &mut replay, end).await?;
         self.complete_aborted(&inventory, &walks, replay.producers.aborted_mut(), end).await?;
-        self.finish(&inventory, walks, replay, start, end).await
+        let loaded = self.finish(&inventory, walks, replay, start, end).await?;
+        if loaded.recovered.snapshot.is_none() && self.bound().is_some_and(|bound| bound.needs_snapshot) && !mutant!(LostProducersIgnored) {
+            probe!("a log has lost the producers of its deleted segments");
+            return Err(damaged(loaded.recovered.start, SNAPSHOTS_LOST));
+        }
+        Ok(loaded)
     }
 
     fn bound(&self) -> Option<Bound> {
@@ -618,7 +623,7 @@ impl<'a> Loader<'a> {
         if mutant!(SpoiltProducersNone) {
             return Ok(Some(Producers::default()));
         }
-        warn!("deleting the corrupt producer snapshot {path}; a retry of a batch in an already deleted segment may be appended again");
+        warn!("deleting the corrupt producer snapshot {path}");
         self.remove(&path).await?;
         Ok(None)
     }

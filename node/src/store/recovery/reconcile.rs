@@ -11,6 +11,7 @@ use crate::store::options::Options;
 use crate::store::segment::segments::Segments;
 use bytes::Bytes;
 use klamm_core::collections::SortedMap;
+use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::log::{FoundLog, Recovered, checkpoint};
 use klamm_core::mutant;
@@ -95,5 +96,11 @@ pub(crate) fn bound_after(dir: &Dir, found: &FoundLog, segments: Option<&Segment
         return dir.bounds.get(&found.name).unwrap_or(Bound::up_to(found.topic, Offset::ZERO));
     };
     let cleaned = segments.map(Segments::cleaned_size).unwrap_or_default();
-    Bound { topic: found.topic, start: log.start, end: log.end, epoch: log.epochs.latest().unwrap_or(LeaderEpoch(-1)), cleaned }
+    let (epoch, needs_snapshot) = (log.epochs.latest().unwrap_or(LeaderEpoch(-1)), needs_snapshot(&found.name, log));
+    Bound { topic: found.topic, start: log.start, end: log.end, epoch, cleaned, needs_snapshot }
+}
+
+/// Whether a recovered log has a producer snapshot that its segments could not replace. The metadata log has no producers.
+pub(crate) fn needs_snapshot(folder: &str, log: &Recovered) -> bool {
+    folder != METADATA_FOLDER && log.snapshot.is_some() && log.segments[0].base > Offset::ZERO
 }

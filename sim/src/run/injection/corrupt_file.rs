@@ -1,78 +1,129 @@
 //! Damages the files beside a node's logs before it starts (docs/simulation/fault-bounds.md).
 
+use crate::check::Oracle;
 use crate::check::corruption::ESSENTIAL_FILES;
 use crate::plan::current::{Fault, Plan, Spoilt};
 use crate::random::Random as _;
 use crate::world::disk::Disk;
-use klamm::store::{BOUNDS_FILE, MetaProperties};
+use klamm::store::{BOUNDS_FILE, MetaProperties, synced_ends};
 use klamm_core::broker::EPOCH_FILE;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::snapshot;
 use klamm_core::id::Offset;
 use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
 use klamm_core::log::snapshot::{CHECKPOINT, SnapshotId};
+use klamm_core::partition::PartitionId;
 use klamm_core::rng;
 use klamm_core::wire::batch::{Batch, CRC_FROM};
 use rand::seq::IteratorRandom as _;
+use std::collections::BTreeMap;
 
 const TOPIC_FILE: &str = "partition.metadata";
 /// The state files that a node can start without.
-const STATE_FILES: [&str; 6] = [EPOCH_FILE, BOUNDS_FILE, TOPIC_FILE, "directory-ids", "pending-moves", "scrub-position"];
+const STATE_FILES: [&str; 5] = [EPOCH_FILE, TOPIC_FILE, "directory-ids", "pending-moves", "scrub-position"];
 /// These are restored from the durable bounds.
 const BOUNDED_FILES: [&str; 3] = [STARTS_FILE, TOPIC_FILE, "compaction-checkpoint"];
+/// The size of a record in the bounds file.
+const BOUND_BYTES: usize = 512;
 
-/// What the other faults of a plan mean for one node. A file is spared only if one of them can destroy the other source of its content.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SpoilBounds {
-    /// Its segments are corrupted, and verified against the leader epoch checkpoints and the durable bounds.
+/// What the other faults of a plan, and the state of the cluster, mean for one node.
+#[derive(Clone, Debug)]
+struct SpoilBounds {
+    /// Its segments are corrupted.
     rots: bool,
     /// It can drop its metadata log and fetch it again.
     may_lose_metadata: bool,
+    /// No fault of the plan destroys a copy on another node.
+    may_lose_replica: bool,
+    /// The logs that have a complete copy on another node.
+    replicated: BTreeMap<String, PartitionId>,
 }
 
 impl SpoilBounds {
-    pub(crate) fn of(plan: &Plan, node: u32) -> Self {
+    fn of(plan: &Plan, oracle: &Oracle, node: u32) -> Self {
         let victims = || plan.faults.iter().filter_map(|(_, fault)| if let Fault::Rot { node, .. } = fault { Some(*node) } else { None });
-        let rots = victims().any(|victim| victim == node);
+        let (rots, others_rot) = (victims().any(|victim| victim == node), victims().any(|victim| victim != node));
         Self {
             rots,
             may_lose_metadata: if plan.controllers > 0 {
                 node > plan.controllers
             } else {
-                rots && victims().all(|victim| victim == node) && plan.quorum.is_none() && plan.nodes >= 3
+                rots && !others_rot && plan.quorum.is_none() && plan.nodes >= 3
             },
+            may_lose_replica: !others_rot && !plan.loses_a_copy(),
+            replicated: oracle.replicated(node),
         }
     }
 
-    fn spare(self, disk: &Disk, path: &str) -> bool {
-        let is_bounded = |path: &str| BOUNDED_FILES.iter().any(|name| path.ends_with(name));
-        match path {
-            // Without its bound, a log with a torn write counts as corrupt, and it may be the only replica.
-            BOUNDS_FILE if has_torn_log(disk) => true,
-            BOUNDS_FILE => self.rots || disk.files().iter().any(|(path, _)| is_bounded(path) && disk.is_spoilt(path)),
-            _ if is_bounded(path) => disk.is_spoilt(BOUNDS_FILE),
-            _ => self.rots && path.ends_with(ending(Spoilt::Epochs)),
+    /// Whether a file must stay intact, because the only other source of its content is damaged and no other replica can be relied on.
+    fn spare(&self, disk: &Disk, path: &str) -> bool {
+        let folder = path.split_once('/').map_or("", |(folder, _)| folder);
+        if BOUNDED_FILES.iter().any(|name| path.ends_with(name)) {
+            disk.is_spoilt(BOUNDS_FILE)
+        } else if path.ends_with(ending(Spoilt::Producers)) {
+            !self.replicated.contains_key(folder) && disk.content(&format!("{folder}/{:020}.log", 0)).is_none()
+        } else {
+            path.ends_with(ending(Spoilt::Epochs)) && has_corrupt_header(disk, folder)
         }
     }
 }
 
-/// Whether a segment ends within a batch, or before the next one begins.
-fn has_torn_log(disk: &Disk) -> bool {
-    let mut previous: Option<(String, i64)> = None;
-    disk.files().iter().filter_map(|(path, _)| Some((path, path.strip_suffix(".log")?.rsplit_once('/')?))).any(|(path, (folder, base))| {
-        let (bytes, base) = (disk.content(path).unwrap_or_default(), base.parse().unwrap_or(-1));
-        let batches = Batch::readable(&bytes).0;
-        let is_whole = batches.iter().map(|batch| batch.header().bytes as usize).sum::<usize>() == bytes.len();
-        let end = batches.last().map_or(base, |batch| batch.header().next_offset().0);
-        !is_whole || previous.replace((folder.to_owned(), end)).is_some_and(|(of, end)| of == folder && end != base)
+/// Whether a flipped bit is in a field that no batch's checksum covers.
+fn has_corrupt_header(disk: &Disk, folder: &str) -> bool {
+    disk.flipped().iter().filter(|path| path.split_once('/').is_some_and(|(of, _)| of == folder)).any(|path| {
+        let Some((written, stored)) = disk.written_content(path).zip(disk.content(path)) else { return false };
+        let sizes = Batch::readable(&written).0.into_iter().map(|batch| batch.header().bytes as usize);
+        let mut starts = sizes.scan(0, |next, bytes| Some(std::mem::replace(next, *next + bytes)));
+        starts.any(|at| written[at..at + CRC_FROM - 4] != stored[at..at + CRC_FROM - 4])
     })
 }
 
-/// Damages files of one kind. Half of the time it also damages a state file, and half of the time two indexes. Returns whether there was a file.
-pub(crate) fn spoil(disks: &[Disk], what: Spoilt, pick: u64, bounds: SpoilBounds) -> bool {
-    spoil_kind(disks, what, pick, bounds)
+/// Whether a segment ends within a batch, or before the next one begins.
+fn is_torn(disk: &Disk, folder: &str) -> bool {
+    let mut previous = None;
+    disk.contents(folder).iter().filter_map(|(path, bytes)| Some((path.strip_suffix(".log")?.rsplit_once('/')?.1, bytes))).any(
+        |(base, bytes)| {
+            let (batches, base) = (Batch::readable(bytes).0, base.parse().unwrap_or(-1));
+            let is_whole = batches.iter().map(|batch| batch.header().bytes as usize).sum::<usize>() == bytes.len();
+            let end = batches.last().map_or(base, |batch| batch.header().next_offset().0);
+            !is_whole || previous.replace(end).is_some_and(|end| end != base)
+        },
+    )
+}
+
+/// Damages files of one kind. Half of the time each it also damages a state file, two indexes, and a durable bound. Returns whether there was a file.
+pub(crate) fn spoil(disks: &[Disk], (what, pick): (Spoilt, u64), plan: &Plan, oracle: &mut Oracle, node: u32) -> bool {
+    let bounds = &SpoilBounds::of(plan, oracle, node);
+    let is_spoilt = spoil_kind(disks, what, pick, bounds)
         | (pick & 0x100 != 0 && spoil_state_file(&disks[0], pick, bounds))
-        | (pick & 0x80 != 0 && what != Spoilt::Index && !bounds.rots && spoil_last_entries(&disks[0], pick))
+        | (pick & 0x80 != 0 && what != Spoilt::Index && !bounds.rots && spoil_last_entries(&disks[0], pick));
+    let bound = (pick & 0x40 != 0).then(|| spoil_bound(&disks[0], pick, bounds)).flatten();
+    if let Some(Some((folder, id))) = &bound {
+        oracle.on_replica_destroyed(node, folder, *id);
+    }
+    if (is_spoilt && what == Spoilt::Producers) || bound.is_some() {
+        oracle.health().affect(node, u64::MAX);
+    }
+    is_spoilt || bound.is_some()
+}
+
+/// Flips a bit in the durable bound of one log, if possible of one that needs it. If another replica can replace that log, it also flips one in a file
+/// that is restored from the bound, and returns the partition.
+fn spoil_bound(disk: &Disk, pick: u64, bounds: &SpoilBounds) -> Option<Option<(String, PartitionId)>> {
+    let (mut rng, content) = (rng::stream(pick, "durable bound"), disk.content(BOUNDS_FILE).filter(|_| !disk.is_spoilt(BOUNDS_FILE))?);
+    let files = |folder: &str| BOUNDED_FILES.map(|name| if name == STARTS_FILE { name.to_owned() } else { format!("{folder}/{name}") });
+    let is_needed = |folder: &str| is_torn(disk, folder) || files(folder).iter().any(|path| disk.is_spoilt(path));
+    let replaceable = |folder: &str| bounds.replicated.get(folder).copied().filter(|_| bounds.may_lose_replica);
+    let logs = content.chunks(BOUND_BYTES).enumerate().filter_map(|(slot, record)| Some((slot, synced_ends(record).into_keys().next()?)));
+    let logs: Vec<_> = logs.filter(|(_, it)| !has_corrupt_header(disk, it) && (replaceable(it).is_some() || !is_needed(it))).collect();
+    let (slot, folder) = logs.iter().filter(|(_, folder)| is_needed(folder)).choose(&mut rng).or_else(|| logs.iter().choose(&mut rng))?;
+    disk.spoil_bit(BOUNDS_FILE, slot * BOUND_BYTES + rng.random_range(0..BOUND_BYTES), rng.random_range(0..8));
+    let Some(id) = replaceable(folder) else { return Some(None) };
+    let intact = files(folder).into_iter().filter_map(|path| Some((disk.content(&path).filter(|it| !it.is_empty())?.len(), path)));
+    if let Some((len, path)) = intact.filter(|(_, path)| !disk.is_spoilt(path)).choose(&mut rng) {
+        disk.spoil_bit(&path, rng.random_range(0..len), rng.random_range(0..3));
+    }
+    Some(Some((folder.clone(), id)))
 }
 
 /// Flips a bit in the last entry of an offset index, and of a time index. Recovery reads these entries instead of the batches.
@@ -87,7 +138,7 @@ fn spoil_last_entries(disk: &Disk, pick: u64) -> bool {
     flip_one(".index", 8).is_some() | flip_one(".timeindex", 12).is_some()
 }
 
-fn spoil_state_file(disk: &Disk, pick: u64, bounds: SpoilBounds) -> bool {
+fn spoil_state_file(disk: &Disk, pick: u64, bounds: &SpoilBounds) -> bool {
     let (files, at) = (disk.files(), (pick >> 32) as usize);
     let one_of_kind = |name: &&str| {
         let is_hit = |(path, len): &&(String, u64)| path.ends_with(name) && *len > 0 && !disk.is_spoilt(path) && !bounds.spare(disk, path);
@@ -130,7 +181,7 @@ fn related(what: Spoilt) -> &'static [&'static str] {
 }
 
 /// Flips a bit in one file of that kind on these disks, or in each one; or makes it malformed, or removes it. Returns whether there was one.
-fn spoil_kind(disks: &[Disk], what: Spoilt, pick: u64, bounds: SpoilBounds) -> bool {
+fn spoil_kind(disks: &[Disk], what: Spoilt, pick: u64, bounds: &SpoilBounds) -> bool {
     let is_flipped = pick & 4 == 4 && what != Spoilt::Metadata;
     let is_hit = move |path: &str| path.ends_with(ending(what)) || (is_flipped && related(what).iter().any(|end| path.ends_with(end)));
     let of_disk = |disk: &Disk| disk.files().into_iter().filter(move |(path, len)| is_hit(path) && *len > 0);

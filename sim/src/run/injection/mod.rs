@@ -6,7 +6,7 @@ mod corrupt_segment;
 mod ledger;
 
 pub(super) use after_restart::{Relay, recall, relay};
-pub(super) use corrupt_file::{SpoilBounds, restore_state_file, spoil};
+pub(super) use corrupt_file::{restore_state_file, spoil};
 pub(super) use corrupt_segment::{delete_corrupt_files, rot};
 pub(super) use ledger::{Ledger, totals};
 

@@ -360,13 +360,13 @@ impl Runner {
     // --- the nodes' lives -----------------------------------------------------------------------------------------------------------------
 
     fn start(&mut self, node: u32) {
-        let (spoils, bounds) = (std::mem::take(&mut self.at_start), injection::SpoilBounds::of(&self.plan, node));
-        let state = self.state(node);
-        for (what, pick) in spoils {
-            if injection::spoil(&state.host.disks(), what, pick, bounds) {
-                state.ledger.bit("spoil");
+        for fault in std::mem::take(&mut self.at_start) {
+            let disks = self.state(node).host.disks();
+            if observe::oracle(|oracle| injection::spoil(&disks, fault, &self.plan, oracle, node)) {
+                self.state(node).ledger.bit("spoil");
             }
         }
+        let state = self.state(node);
         assert!(state.alive.is_none(), "a node that is up is not started");
         // A second directory that has no space to replay its journal stays offline until the operator restarts the node.
         state.ledger.wants_restart |= state.ledger.is_filled && state.host.disks().len() > 1;

@@ -259,7 +259,8 @@ impl Runner {
     pub(super) fn inject_before_start(&mut self, node: u32) {
         for fault in std::mem::take(&mut self.at_start) {
             if let Fault::Spoil { what, pick } = fault {
-                if !injection::spoil(self.mesh.node(node).disks(), what, pick, injection::SpoilBounds::of(&self.plan, node)) {
+                let disks = self.mesh.node(node).disks().to_vec();
+                if !injection::spoil(&disks, (what, pick), &self.plan, self.mesh.oracle(), node) {
                     continue;
                 }
             } else {

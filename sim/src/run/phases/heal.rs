@@ -26,8 +26,8 @@ const FULL_SPEED: u64 = 10 * SECOND;
 const OPERATOR_AFTER: u64 = 20 * SECOND;
 /// The client that requests unclean elections of partitions with records.
 const OPERATOR: ClientId = ClientId(461);
-/// The clients that request them of empty partitions, one after the other.
-const OPERATORS_OF_EMPTY: Range<u32> = 462..470;
+/// The clients that request those that lose nothing, one after the other.
+const OTHER_OPERATORS: Range<u32> = 462..470;
 
 type NodeState = fn(&mut Oracle, View<'_>, &[Disk]) -> bool;
 
@@ -129,7 +129,7 @@ impl<T: Tier> Phases<'_, T> {
         let (began, mut until) = (self.tier.now(), self.tier.now());
         let (mut patience, mut progress) = (Patience::new(began, REPLICAS_LIMIT), self.tier.oracle(|it| Progress::towards(it.ends())));
         loop {
-            self.elect_for_empty_partitions(&mut elected);
+            self.elect_without_loss(&mut elected, until > began + OPERATOR_AFTER);
             self.is_stranded = may_strand && self.tier.oracle(|oracle| oracle.stranded().keys().any(|id| !oracle.is_empty(*id)));
             let is_stalled = until >= patience.until(until, self.tier.oracle(|oracle| progress.look(oracle.ends())));
             if is_stalled && !self.is_stranded {
@@ -151,6 +151,8 @@ impl<T: Tier> Phases<'_, T> {
                 if self.tier.inspect(*node, restore).await == Some(true) {
                     self.tier.log_action(*node, "restored the corrupt files of partitions that have no other replica");
                     self.tier.restart(*node, Exit::Shutdown, SECOND / 10);
+                } else if self.tier.inspect(*node, has_replaceable_stray).await == Some(true) {
+                    self.tier.restart(*node, Exit::Shutdown, SECOND / 10);
                 }
             }
         }
@@ -162,14 +164,18 @@ impl<T: Tier> Phases<'_, T> {
         self.tier.oracle(|oracle| oracle.incomplete(brokers).is_empty()) && self.all(brokers, is_intact).await
     }
 
-    /// A topic may have been created just after its only live replica lost its disk. An unclean election then loses nothing.
-    fn elect_for_empty_partitions(&mut self, elected: &mut Elections) {
-        let empty: BTreeMap<PartitionId, String> =
+    /// An unclean election loses nothing if a topic was created just after its only live replica lost its disk. Nor does one that stops waiting for a
+    /// destroyed replica.
+    fn elect_without_loss(&mut self, elected: &mut Elections, is_late: bool) {
+        let mut partitions: BTreeMap<PartitionId, String> =
             self.tier.oracle(|oracle| oracle.stranded().into_iter().filter(|(id, _)| oracle.is_empty(*id)).collect());
-        if empty.keys().any(|id| !elected.partitions.contains(id)) {
-            elected.partitions.extend(empty.keys());
-            self.tier.remove_clients(|client| OPERATORS_OF_EMPTY.contains(&client.0));
-            self.elect(ClientId(OPERATORS_OF_EMPTY.start + elected.count % OPERATORS_OF_EMPTY.len() as u32), empty);
+        if is_late {
+            partitions.extend(self.tier.oracle(|oracle| oracle.awaiting_destroyed()));
+        }
+        if partitions.keys().any(|id| !elected.partitions.contains(id)) {
+            elected.partitions.extend(partitions.keys());
+            self.tier.remove_clients(|client| OTHER_OPERATORS.contains(&client.0));
+            self.elect(ClientId(OTHER_OPERATORS.start + elected.count % OTHER_OPERATORS.len() as u32), partitions);
             elected.count += 1;
         }
     }
@@ -182,7 +188,7 @@ impl<T: Tier> Phases<'_, T> {
     }
 }
 
-/// The unclean elections that were requested for empty partitions.
+/// The unclean elections that were requested where they lose nothing.
 #[derive(Default)]
 struct Elections {
     partitions: BTreeSet<PartitionId>,
@@ -198,14 +204,21 @@ fn restore_all_last_copies(_: &mut Oracle, view: View<'_>, disks: &[Disk]) -> bo
 }
 
 fn is_offline(partition: &Partition) -> bool {
-    matches!(partition.role, Role::Offline { loss: Loss::Log, .. })
+    matches!(partition.role, Role::Offline { loss: Loss::Log | Loss::Given, .. })
+}
+
+/// A log with a corrupt topic id is set aside only at a start, and only if another replica is in sync.
+fn has_replaceable_stray(_: &mut Oracle, view: View<'_>, _: &[Disk]) -> bool {
+    let is_stray = |it: &Partition| matches!(&it.role, Role::Offline { why, .. } if why.contains("belongs to no topic"));
+    let has_other_leader = |id| view.image().partition(id).is_some_and(|decided| decided.leader.is_some_and(|leader| leader != view.id()));
+    !view.is_on_its_way_down() && view.partitions().any(|it| is_stray(it) && has_other_leader(it.id))
 }
 
 /// A corrupt replica can become the last one (docs/simulation/fault-bounds.md). If it does not open, or no follower gets past the corrupt batch, the
 /// operator restores its segments from a backup. Returns whether that happened, so that the node needs a restart.
 fn restore_last_copies(view: View<'_>, disks: &[Disk], is_stuck: fn(&Partition) -> bool) -> bool {
     injection::delete_corrupt_files(&disks[0]);
-    let is_last = |id| view.image().partition(id).is_some_and(|decided| decided.isr == [view.id()] && decided.elr.is_empty());
+    let is_last = |id| view.image().partition(id).is_some_and(|decided| !decided.is_held_by_others(view.id()));
     let stuck = view.partitions().filter(|it| is_stuck(it) && is_last(it.id));
     stuck.filter(|partition| disks[0].restore(&(partition.folder() + "/"))).count() > 0
 }

@@ -19,7 +19,7 @@ pub(crate) fn create(log: LogId) -> StoreOp {
 
 pub(crate) struct Full {
     slow: Slow,
-    disk: Disk,
+    pub(crate) disk: Disk,
     store: Store<Disk>,
     next: u64,
 }

@@ -109,3 +109,19 @@ fn recovered_aborts(snapshot: Bytes, files: &[(&str, &'static str)]) -> Vec<(i64
     assert_eq!(log.snapshot, Some(Offset(2)));
     log.producers.transactions().aborted().iter().map(|entry| (entry.first.0, entry.last.0)).collect()
 }
+
+#[test]
+fn a_log_that_has_lost_its_only_snapshot_opens_only_at_the_second_attempt() {
+    passes!("a log has lost the producers of its deleted segments");
+    let without_snapshots = || {
+        let store = without_first_snapshot(4);
+        store.disk.take_away(&format!("t-0/{:020}.snapshot", 4));
+        store
+    };
+    assert!(without_snapshots().found(true).state.is_err_and(|fault| fault.is_loss_of_snapshots()));
+    let mut store = without_snapshots();
+    assert!(store.ask(StoreOp::Reopen { log: LOG }).is_err_and(|fault| fault.is_loss_of_snapshots()));
+    let Ok(Stored::Reopened(log)) = store.ask(StoreOp::Reopen { log: LOG }) else { panic!("not reopened") };
+    assert_eq!((log.end, duplicates(&log.producers)), (Offset(4), vec![2, 3]));
+    assert!(store.found(true).state.is_ok());
+}

@@ -98,7 +98,8 @@ impl<'a> Logs<'a> {
             probe!("a fetch comes from an earlier process of a follower");
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        if sender.replica.is_some_and(|replica| self.replicas.awaits_sync_for(self.metadata.image(), partition.id, replica)) {
+        if self.awaits_sync(sender, partition, source, request) {
+            probe!("a follower that may discard its log waits for its leader's sync");
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         if let Some(replica) =
@@ -133,6 +134,13 @@ impl<'a> Logs<'a> {
         // Records that have left the cache are more than the cache holds, which satisfies any sensible minimum. Nor would waiting add to a full response.
         let cached = self.replicas.tails().read(source.log.id(), from, until, u64::from(request.max_bytes));
         Ok(Lookup::Records { bytes: cached.filter(|cached| !cached.is_full).map_or(u64::MAX >> 16, |cached| cached.bytes) })
+    }
+
+    /// A follower can discard its log only if this one does not continue it, or does so with compacted batches.
+    fn awaits_sync(&self, sender: &Sender, partition: &Partition, source: &ReadSource<'_>, request: &PartitionRequest) -> bool {
+        sender.replica.is_some_and(|replica| self.replicas.awaits_sync_for(self.metadata.image(), partition.id, replica))
+            && ((source.log.has_gaps() && request.offset < source.high)
+                || self.compare_logs(sender, partition, source, request) != Ok(None))
     }
 
     /// `None` if the next records are those at the local start.

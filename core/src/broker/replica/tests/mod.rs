@@ -1,6 +1,7 @@
 mod copies;
 mod epoch_saves;
 mod invariants;
+mod last_copy;
 mod leader;
 mod log_state;
 mod moves;

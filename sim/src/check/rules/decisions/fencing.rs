@@ -29,11 +29,14 @@ struct Session {
 }
 
 impl Fencing {
-    /// A new controller gives every broker a full session.
+    /// A new controller gives every broker a full session, and one that is not a voter the time to find it.
     pub(super) fn new(step: Step<'_>) -> Self {
-        let (others, heard) = (step.view.image().brokers().iter().filter(|(id, _)| **id != step.view.id()), Since::exactly(step.now));
-        let sessions = others
-            .map(|(id, it)| (*id, Session { epoch: it.epoch, is_fenced: it.is_fenced, is_stopping: it.is_stopping, heard, penalty: None }));
+        let is_voter = |id| step.view.quorum_voters().is_some_and(|voters| voters.iter().any(|voter| voter.id == id));
+        let grace = |id| if is_voter(id) { Duration::ZERO } else { step.bounds.discovery.saturating_sub(step.bounds.session) };
+        let sessions = step.view.image().brokers().iter().filter(|(id, _)| **id != step.view.id()).map(|(id, it)| {
+            let heard = Since { earliest: step.now, latest: step.now.after(grace(*id)) };
+            (*id, Session { epoch: it.epoch, is_fenced: it.is_fenced, is_stopping: it.is_stopping, heard, penalty: None })
+        });
         Self(sessions.collect())
     }
 
@@ -81,7 +84,7 @@ impl Session {
     fn check_deadlines(&mut self, step: Step<'_>, id: BrokerId) -> Verdict {
         let has_registered = step.events.requests.iter().any(|(_, it)| matches!(it, Request::BrokerRegistration(it) if it.broker_id == id));
         if has_registered || step.view.is_metadata_stalled() {
-            self.heard.latest = step.now;
+            self.heard.latest = self.heard.latest.max(step.now);
         }
         if let Some(heartbeat) = heartbeats(step, id, self.epoch).last() {
             self.heard = Since::exactly(step.now);

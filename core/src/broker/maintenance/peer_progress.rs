@@ -1,0 +1,56 @@
+//! Asks the other replicas of a partition how far they have compacted it (docs/adr/0007).
+//!
+//! A consumer can read a record from one replica and continue on another. So `delete.retention.ms` begins for a tombstone only when the records that
+//! it deletes are gone from all of them.
+
+use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Calls, Context, broker_peer};
+use crate::broker::io::Lane;
+use crate::broker::replica::ReplicaManager;
+use crate::collections::SortedMap;
+use crate::controller::Image;
+use crate::id::{BrokerId, CallId, Offset};
+use crate::mutant;
+use crate::partition::PartitionId;
+
+/// One round of requests, for the log that is compacted next.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PeerProgress {
+    calls: Calls<BrokerId>,
+    cleaned: SortedMap<BrokerId, Offset>,
+}
+
+impl PeerProgress {
+    /// Returns whether there are responses to wait for. A replica that is out of sync may be down, and keeps all tombstones anyway.
+    pub(super) fn ask(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager, id: PartitionId) -> bool {
+        self.cleaned.clear();
+        if image.partition(id).is_some_and(|state| state.isr.len() == state.replicas.len()) {
+            for broker in peers(cx.me(), image, id) {
+                let Some(peer) = broker_peer(cx, image, broker, Lane::Forward) else { continue };
+                let request = replicas.cleaned_offset_request(cx, id);
+                self.calls.send(cx, peer, request, CONTROL_TIMEOUT, broker);
+            }
+        }
+        !self.calls.is_empty()
+    }
+
+    pub(super) fn awaits(&self, call: CallId) -> bool {
+        self.calls.contains(call)
+    }
+
+    /// Returns whether this was the last response.
+    pub(super) fn on_response(&mut self, replicas: &ReplicaManager, id: PartitionId, call: CallId, outcome: &CallOutcome) -> bool {
+        self.cleaned.extend(self.calls.take(call).zip(replicas.listed_offsets(outcome).get(&id).copied()));
+        self.calls.is_empty()
+    }
+
+    /// The offset up to which all of the current replicas are known to be compacted.
+    pub(super) fn cleaned(&self, cx: &Context, image: &Image, id: PartitionId) -> Offset {
+        peers(cx.me(), image, id).map(|broker| self.cleaned.get(&broker).copied().unwrap_or_default()).min().unwrap_or(Offset(i64::MAX))
+    }
+}
+
+/// Apache Kafka cannot be asked.
+fn peers(me: BrokerId, image: &Image, id: PartitionId) -> impl Iterator<Item = BrokerId> {
+    let replicas = image.partition(id).into_iter().flat_map(|state| state.replicas.iter().copied());
+    replicas.filter(move |broker| *broker != me && !image.is_kafka_broker(*broker) && !mutant!(HorizonIgnoresReplicas))
+}

@@ -1,0 +1,34 @@
+//! A replica without any producer snapshot has forgotten the producers of its deleted segments, and could append a retry of such a batch again.
+//!
+//! It is replaced like a corrupt one (`corruption.rs`). If no other replica is in the ISR or ELR, it is opened as it is: its records are intact.
+
+use super::ReplicaManager;
+use super::log_state::LogState;
+use crate::broker::context::Context;
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::log::producers::SNAPSHOTS_LOST;
+use crate::partition::{Loss, PartitionId, Role, Shape};
+use crate::probe;
+
+impl ReplicaManager {
+    pub(super) fn on_snapshots_lost(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
+        self.take_offline(id, SNAPSHOTS_LOST.to_owned(), Loss::Log);
+        cx.warn(format!("{}: {SNAPSHOTS_LOST}. It is re-replicated if another replica is in sync", self.table[&id].folder()));
+        self.open_without_snapshots_if_last(cx, image, id);
+        self.check_assignment(cx, image, id);
+    }
+
+    pub(super) fn open_without_snapshots_if_last(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
+        let lacks_snapshots = |role: &Role| matches!(role, Role::Offline { why, loss: Loss::Log | Loss::Given } if why == SNAPSHOTS_LOST);
+        let Some(partition) = self.get(id).filter(|partition| lacks_snapshots(&partition.role)) else { return };
+        if !cx.status().has_caught_up() || image.partition(id).is_none_or(|state| state.is_held_by_others(cx.me())) {
+            return;
+        }
+        probe!("the last replica is opened without its producer snapshots");
+        let consequence = "A retry of a batch in a deleted segment may be appended again";
+        cx.warn(format!("{}: opening the log without producer snapshots: no other replica is in sync. {consequence}", partition.folder()));
+        self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
+        self.submit_shape(cx, id, Shape::Reopen);
+    }
+}

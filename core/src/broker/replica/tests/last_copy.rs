@@ -1,0 +1,110 @@
+//! A replica that may have the last good copy of its records or producers.
+
+use crate::broker::fixture::{
+    BROKER_EPOCH, CONTROLLER, Fixture, ME, PEER, T0, batch, catches, config, corrupt_at, dir_id, found_log, partition, recovered, reopened,
+    topic, topic_config,
+};
+use crate::controller::{Record, directory};
+use crate::error::ErrorCode;
+use crate::id::{BrokerId, Offset, Uuid};
+use crate::log::Recovered;
+use crate::log::producers::SNAPSHOTS_LOST;
+use crate::probe::Mutation;
+use crate::protocol::Request;
+use crate::store::StoreFault;
+use crate::store::op::StoreOp;
+use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsResponse, DirectoryResult, PartitionResult, TopicResult};
+
+fn is_reopen(op: &StoreOp) -> bool {
+    matches!(op, StoreOp::Reopen { .. })
+}
+
+fn ending_at(end: i64) -> Recovered {
+    Recovered { end: Offset(end), ..Recovered::empty() }
+}
+
+fn written_off(isr: &[BrokerId], epoch: i32) -> Record {
+    let Record::Partition(mut record) = partition(T0, &[ME, PEER], isr, epoch) else { unreachable!() };
+    record.directories[0] = directory::LOST;
+    Record::Partition(record)
+}
+
+/// Answers the assignment that was reported, with `error` for `LOST`. Returns its directories.
+fn answer_assignment(f: &mut Fixture, error: ErrorCode) -> Vec<Uuid> {
+    let assignment = |(call, request)| if let Request::AssignReplicasToDirs(it) = request { Some((call, it)) } else { None };
+    let Some((call, request)) = f.calls().into_iter().find_map(assignment) else { return Vec::new() };
+    let dirs: Vec<Uuid> = request.directories.iter().map(|dir| dir.id).collect();
+    let result = |id: &Uuid| {
+        let error_code = if *id == directory::LOST { error } else { ErrorCode::NONE };
+        let partitions = vec![PartitionResult { partition_index: T0.index, error_code }];
+        DirectoryResult { id: *id, topics: vec![TopicResult { topic_id: T0.topic, partitions }] }
+    };
+    let response = AssignReplicasToDirsResponse { directories: dirs.iter().map(result).collect(), ..Default::default() };
+    f.replicas.on_response(&mut f.cx, &f.image, call, Ok(response.into()));
+    dirs
+}
+
+/// A follower that has found its log corrupt, and has reported that.
+fn corrupt_follower() -> Fixture {
+    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(ending_at(5)))], &[])).running();
+    f.apply([topic("t"), partition(T0, &[ME, PEER], &[PEER, ME], 0)]);
+    f.replicas.on_read_fault(&mut f.cx, &f.image, T0, &corrupt_at(0));
+    f.replicas.on_peer_seen(&mut f.cx, &f.image, T0, PEER);
+    f
+}
+
+#[test]
+fn a_log_stays_online_if_the_controller_accepts_only_that_it_is_kept() {
+    let mut f = corrupt_follower();
+    assert_eq!(answer_assignment(&mut f, ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE), [directory::LOST, directory::KEPT]);
+    assert!(f.replicas.log(T0).is_some());
+}
+
+#[test]
+fn a_written_off_log_is_opened_again_when_no_other_replica_is_left() {
+    let mut f = corrupt_follower();
+    answer_assignment(&mut f, ErrorCode::NONE);
+    f.apply([written_off(&[PEER], 1)]);
+    assert!(f.replicas.log(T0).is_none() && f.op(is_reopen).is_none());
+    f.apply([written_off(&[], 2)]);
+    f.complete(is_reopen, reopened(ending_at(5)));
+    assert_eq!(answer_assignment(&mut f, ErrorCode::NONE), [directory::KEPT, dir_id(0)]);
+    f.apply([partition(T0, &[ME, PEER], &[ME], 3)]);
+    assert_eq!(f.replicas.leader(T0).map(|leader| leader.log.end()), Some(Offset(5)));
+    assert!(f.replicas.is_corrupt(T0));
+}
+
+#[test]
+fn the_mutant_that_gives_it_up_for_good_is_caught() {
+    catches(Mutation::WrittenOffForGood, a_written_off_log_is_opened_again_when_no_other_replica_is_left);
+}
+
+#[test]
+fn a_page_cache_leader_below_its_minimum_syncs_before_another_replica_may_discard_its_log() {
+    let is_sync = |op: &StoreOp| matches!(op, StoreOp::Sync { .. });
+    let mut f = Fixture::new(config(&[("log.durability", "page-cache")]), recovered(Vec::new(), &[])).running();
+    f.apply([topic("t"), topic_config("t", "min.insync.replicas", "2"), partition(T0, &[ME, PEER, CONTROLLER], &[ME, PEER], 0)]);
+    f.flush();
+    f.replicas.append(&mut f.cx, T0, &batch(0, 0)).unwrap();
+    assert!(f.op(is_sync).is_none());
+    f.flush();
+    f.peer_fetches(1);
+    let waits = |f: &Fixture, replica| f.replicas.awaits_sync_for(&f.image, T0, replica);
+    assert!(!waits(&f, (CONTROLLER, BROKER_EPOCH)) && !waits(&f, (PEER, BROKER_EPOCH)) && waits(&f, (PEER, BROKER_EPOCH + 1)));
+    f.apply([partition(T0, &[ME, PEER, CONTROLLER], &[ME], 1)]);
+    assert!(waits(&f, (PEER, -1)));
+    f.flush();
+    assert!(!waits(&f, (PEER, -1)) && f.replicas.log(T0).unwrap().synced() == Offset(1));
+}
+
+#[test]
+fn a_log_without_producer_snapshots_is_replaced_unless_it_is_the_last_one() {
+    let lost = StoreFault::Damaged { at: Offset(2), why: SNAPSHOTS_LOST.to_owned() };
+    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Err(lost))], &[])).running();
+    f.apply([topic("t"), partition(T0, &[ME, PEER], &[PEER], 0)]);
+    assert_eq!(answer_assignment(&mut f, ErrorCode::NONE), [directory::LOST, directory::KEPT]);
+    assert!(f.op(is_reopen).is_none());
+    f.apply([written_off(&[], 1)]);
+    f.complete(is_reopen, reopened(ending_at(5)));
+    assert!(f.replicas.log(T0).is_some());
+}
