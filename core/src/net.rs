@@ -36,7 +36,7 @@ pub enum Lane {
     Quorum,
     /// Fetches of the metadata log.
     Metadata,
-    /// A broker's requests to the active controller: registration, heartbeats, ISR changes. To another broker: checks of transactions.
+    /// A broker's requests to the active controller: registration, heartbeats, ISR changes. To another broker: checks of transactions, and of compaction.
     Control,
     /// Replica fetches.
     Replica,

@@ -1,6 +1,7 @@
 //! Clients that are slow, or whose records are expensive, against a real node: others are still served, and memory stays bounded.
 
 use super::node::{Folder, ask, at, frame, question, start, stop};
+use crate::process::KLAMM;
 use klamm_core::controller::features::SUPPORTED;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
@@ -340,7 +341,7 @@ struct Process(Child);
 
 impl Process {
     fn start(folder: &Folder) -> (Self, String) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_klamm"));
+        let mut command = Command::new(KLAMM);
         command.args(["serve", "-o", "listeners=PLAINTEXT://127.0.0.1:0", "-o", "log.cleaner.backoff.ms=50", "--data"]).arg(folder.path());
         let mut process = Self(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts"));
         let lines = std::io::BufReader::new(process.0.stdout.as_mut().expect("piped")).lines();

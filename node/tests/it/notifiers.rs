@@ -5,6 +5,7 @@ mod servers;
 use super::clients::{address, create, produce};
 use super::lag::http_ask;
 use super::node::{Folder, ask, start, stop};
+use crate::process::KLAMM;
 use klamm::Node;
 use klamm_core::id::{Offset, PartitionIndex};
 use klamm_core::wire::Request;
@@ -17,7 +18,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-const KLAMM: &str = env!("CARGO_BIN_EXE_klamm");
 const LOOPBACK: &str = "IP:127.0.0.1";
 const AWKWARD: &str = "a/b \"c\"?#1\nContent-Type: text/html";
 

@@ -7,7 +7,11 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
-pub(crate) const KLAMM: &str = env!("CARGO_BIN_EXE_klamm");
+/// CI sets `CI_TEST_BINARY` to the release build when it compiles the tests.
+pub(crate) const KLAMM: &str = match option_env!("CI_TEST_BINARY") {
+    Some(path) => path,
+    None => env!("CARGO_BIN_EXE_klamm"),
+};
 /// A single node on a free port, with its data in the working directory.
 pub(crate) const PLAIN: &str = "# a comment\nnode.id=3\nlisteners=PLAINTEXT://127.0.0.1:0\nlog.dirs=data\n";
 

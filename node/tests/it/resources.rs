@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 use crate::node::{Folder, ask, start, start_in, stop};
+use crate::process::KLAMM;
 use bytes::Bytes;
 use klamm::store::CLEAN_FILE;
 use klamm_core::error::ErrorCode as E;
@@ -134,8 +135,7 @@ fn serve(folder: &Folder, descriptors: u32) -> (Process, String) {
     std::fs::create_dir_all(folder.path()).unwrap();
     let script = format!("ulimit -n {descriptors} && exec \"$0\" serve --data data -o listeners=PLAINTEXT://127.0.0.1:0 2>>log");
     let mut command = Command::new("sh");
-    let (process, line) =
-        Process::start(command.args(["-c", &script, env!("CARGO_BIN_EXE_klamm")]).current_dir(folder.path()), "PLAINTEXT://");
+    let (process, line) = Process::start(command.args(["-c", &script, KLAMM]).current_dir(folder.path()), "PLAINTEXT://");
     (process, line.split_whitespace().next().unwrap().to_owned())
 }
 
@@ -334,8 +334,7 @@ fn a_locked_directory_is_not_formatted() {
     std::fs::create_dir_all(folder.path().join("data")).unwrap();
     std::fs::write(folder.path().join("server.properties"), "log.dirs=data\n").unwrap();
     let _holder = try_lock(&folder.path().join("data"), "lockf");
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_klamm")).args(["format", "server.properties"]).current_dir(folder.path()).output().unwrap();
+    let output = Command::new(KLAMM).args(["format", "server.properties"]).current_dir(folder.path()).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stderr).contains("another process holds its lock"), "{output:?}");
     assert!(!folder.path().join("data/meta.properties").exists());
 }

@@ -25,7 +25,7 @@ impl PeerProgress {
         self.cleaned.clear();
         if image.partition(id).is_some_and(|state| state.isr.len() == state.replicas.len()) {
             for broker in peers(cx.me(), image, id) {
-                let Some(peer) = broker_peer(cx, image, broker, Lane::Forward) else { continue };
+                let Some(peer) = broker_peer(cx, image, broker, Lane::Control) else { continue };
                 let request = replicas.cleaned_offset_request(cx, id);
                 self.calls.send(cx, peer, request, CONTROL_TIMEOUT, broker);
             }

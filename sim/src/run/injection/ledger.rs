@@ -45,8 +45,8 @@ impl Ledger {
     /// # Errors
     /// It had no reason.
     pub(crate) fn halted(&mut self, why: &str, bites: Bites) -> Result<bool, String> {
-        // A stop leaves no mark of a clean end beside a log that has rotted, and says so.
-        if why.contains("the log is corrupt") && bites.rotten > 0 {
+        // A node with a corrupt log does not mark its shutdown as clean, and says so.
+        if why.contains("the log is corrupt") && (bites.rotten > 0 || self.counts.get("spoil").is_some_and(|(_, applied)| *applied > 0)) {
             return Ok(false);
         }
         // A halt is heard of when the last answers have left, which may be after room was made.

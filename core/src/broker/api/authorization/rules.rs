@@ -95,6 +95,7 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         Request::Fetch(_) if is_controller_listener => require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
         // The handler checks each partition, since the request does not name those of its session.
         Request::Fetch(_) => {}
+        Request::ListOffsets(body) if body.replica_id.0 >= 0 && access.allows_cluster(Op::CLUSTER_ACTION) => {}
         Request::ListOffsets(body) => reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::DESCRIBE, &topic.name)),
         Request::OffsetForLeaderEpoch(_) if access.allows_cluster(Op::CLUSTER_ACTION) => {}
         Request::OffsetForLeaderEpoch(body) => {
