@@ -113,7 +113,7 @@ fn the_metadata_log_is_not_compacted_whatever_the_default_policy() {
     let mut f = Fixture::new(config(&[("log.cleanup.policy", "compact")]), found).running();
     f.open_metadata();
     assert!(f.replicas.follow_high_watermark(METADATA, Offset(40)));
-    assert_eq!(Test { f, maintenance: LogMaintenance::default() }.compaction_after(Timer::Clean), None);
+    assert_eq!(Test { f, maintenance: LogMaintenance::default(), peer_cleaned: None }.compaction_after(Timer::Clean), None);
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn a_log_is_never_compacted_and_moved_at_the_same_time() {
     use crate::{broker::fixture::config_with_dirs, id::DirId};
     let mut f = Fixture::new(config_with_dirs(2, &[]), recovered(vec![found_log("t-0", Ok(four_segments()))], &[])).running();
     f.apply([topic("t"), topic_config("t", "cleanup.policy", "compact"), partition(T0, &[ME], &[ME], 0)]);
-    let mut test = Test { f, maintenance: LogMaintenance::default() };
+    let mut test = Test { f, maintenance: LogMaintenance::default(), peer_cleaned: None };
     let move_to = |f: &mut Fixture, dir| f.replicas.move_replica(&mut f.cx, &f.image, "t", T0.index, DirId(dir)).unwrap();
     move_to(&mut test.f, 1);
     assert_eq!(test.compaction_after(Timer::Clean), None);
@@ -250,7 +250,7 @@ fn segments_without_timestamps_roll_and_expire_by_their_write_time() {
 fn the_scrubber_marks_a_log_that_it_cannot_read_as_corrupt() {
     let mut test = Test::follower("delete", 40);
     test.fire(Timer::Scrub, |_| false);
-    let Test { mut f, mut maintenance } = test;
+    let Test { mut f, mut maintenance, .. } = test;
     let (ticket, _) = f.op(|op| matches!(op, StoreOp::Load { from: Offset(0), until: Offset(40), .. })).unwrap();
     maintenance.on_stored(&mut f.cx, &f.image, &mut f.replicas, ticket, Err(corrupt_at(12)));
     assert_eq!(f.replicas.corrupt_replicas(), [T0]);
@@ -261,7 +261,7 @@ fn the_scrubber_marks_a_log_as_corrupt_if_a_read_returns_a_batch_at_the_wrong_of
     crate::passes!("a scrub finds a batch with a wrong offset or epoch");
     let mut test = Test::follower("delete", 40);
     test.fire(Timer::Scrub, |_| false);
-    let Test { mut f, mut maintenance } = test;
+    let Test { mut f, mut maintenance, .. } = test;
     let (ticket, _) = f.op(|op| matches!(op, StoreOp::Load { from: Offset(0), .. })).unwrap();
     maintenance.on_stored(&mut f.cx, &f.image, &mut f.replicas, ticket, Ok(Stored::Loaded(vec![batch(4, 0)])));
     assert_eq!(f.replicas.corrupt_replicas(), [T0]);
