@@ -104,7 +104,7 @@ impl Cleaner {
         is_replaying: impl Fn(&Partition) -> bool,
     ) {
         let State::Asking(id) = self.state else { unreachable!("the cleaner has calls in flight only while it asks") };
-        if !self.peers.on_response(replicas, id, call, &outcome) {
+        if !self.peers.on_response(cx, replicas, id, call, &outcome) {
             return;
         }
         self.state = State::Idle;

@@ -12,11 +12,15 @@ use crate::id::{BrokerId, CallId, Offset};
 use crate::mutant;
 use crate::partition::PartitionId;
 
+/// A broker is logged when it has left this many requests in a row unanswered. A restart explains fewer.
+const FAILURES_LOGGED: u32 = 5;
+
 /// One round of requests, for the log that is compacted next.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PeerProgress {
     calls: Calls<BrokerId>,
     cleaned: SortedMap<BrokerId, Offset>,
+    failures: SortedMap<BrokerId, u32>,
 }
 
 impl PeerProgress {
@@ -38,8 +42,28 @@ impl PeerProgress {
     }
 
     /// Returns whether this was the last response.
-    pub(super) fn on_response(&mut self, replicas: &ReplicaManager, id: PartitionId, call: CallId, outcome: &CallOutcome) -> bool {
-        self.cleaned.extend(self.calls.take(call).zip(replicas.listed_offsets(outcome).get(&id).copied()));
+    pub(super) fn on_response(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+        call: CallId,
+        outcome: &CallOutcome,
+    ) -> bool {
+        let Some(broker) = self.calls.take(call) else { return false };
+        if let Some(offset) = replicas.listed_offsets(outcome).get(&id) {
+            self.cleaned.insert(broker, *offset);
+            self.failures.remove(&broker);
+        } else {
+            let failures = self.failures.entry(broker).or_default();
+            *failures = failures.saturating_add(1);
+            if *failures == FAILURES_LOGGED {
+                cx.warn(format!(
+                    "broker {broker} does not report how far it has compacted its logs; new tombstones of its partitions are kept until it does. \
+                     Check that it is reachable and runs this release"
+                ));
+            }
+        }
         self.calls.is_empty()
     }
 

@@ -12,6 +12,7 @@
 //! With unclean elections enabled, any replica is preferred to one whose log cannot be opened. Kafka's controller knows neither `UNOPENED`
 //! nor `KEPT`, so it gets neither.
 
+use super::lost_snapshots::lacks_snapshots;
 use super::roles::min_isr;
 use super::{Call, METADATA, ReplicaManager, Timer};
 use crate::broker::context::{CallOutcome, Context, Phase};
@@ -209,7 +210,8 @@ impl ReplicaManager {
         let mut dirs: SortedMap<Uuid, SortedMap<Uuid, Vec<PartitionData>>> = SortedMap::new();
         for (id, dir) in reports {
             let partition = &self.table[id];
-            let yields_to_any_replica = partition.config.unclean_election && matches!(partition.role, Role::Offline { .. });
+            let yields_to_any_replica =
+                partition.config.unclean_election && matches!(partition.role, Role::Offline { .. }) && !lacks_snapshots(partition);
             let has_log = !self.has_no_log(cx, partition) && !matches!(partition.role, Role::Offline { loss: Loss::Directory, .. });
             // `KEPT` is sent together with another directory.
             let (dir, second) = match *dir {
@@ -246,6 +248,7 @@ impl ReplicaManager {
             probe!("a broker has reported the directory of a replica");
             return self.send_assignments(cx, image);
         }
+        rejected.iter().for_each(|(id, _)| self.open_without_snapshots_if_last(cx, image, *id));
         let rejected: Vec<PartitionId> =
             rejected.into_iter().map(|(id, _)| id).filter(|id| self.dir_to_report(cx, image, *id).is_some()).collect();
         self.assignments.queued.extend(rejected);

@@ -104,8 +104,9 @@ impl ReplicaManager {
         let Some(partition) = self.get(id).filter(|partition| partition.damage.is_some() && !mutant!(WrittenOffForGood)) else { return };
         probe!("a log that was written off is opened again");
         cx.warn(format!("{}: opening the corrupt log again: no other replica is in the ISR or ELR", partition.folder()));
-        self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
-        self.submit_shape(cx, id, Shape::Reopen);
+        // This removes nothing. `Reopen` would take a corrupt batch that is not synced for a torn write, and cut off the intact ones after it.
+        self.suspend(cx, id, LogState::Truncating { leader: None }, ErrorCode::KAFKA_STORAGE_ERROR);
+        self.submit_shape(cx, id, Shape::Truncate { to: Offset(i64::MAX) });
     }
 
     /// Takes the next step towards an empty log for a replica that was written off.

@@ -8,7 +8,7 @@
 //!              disk: recover the log
 //!
 //!  any state ──► Offline(Room)        the disk was full; the operation is repeated when there is space
-//!            ──► Offline(Log)         corrupt ──► Offline(Given): the controller has written it off ──► Replacing, or Opening
+//!            ──► Offline(Log)         corrupt ──► Offline(Given): the controller has written it off ──► Replacing, or back in use
 //!            ──► Offline(Directory)   until the operator repairs the directory and restarts the node
 //! ```
 //!
@@ -58,7 +58,7 @@ impl LogState {
     fn can_become(self, next: Self) -> bool {
         match next {
             Self::Opening => matches!(self, Self::Online | Self::Offline(Loss::Room | Loss::Log | Loss::Given)),
-            Self::Truncating { .. } => matches!(self, Self::Online | Self::Offline(Loss::Room)),
+            Self::Truncating { .. } => matches!(self, Self::Online | Self::Offline(Loss::Room | Loss::Given)),
             Self::Online => self != Self::Online,
             // From `Opening`: a metadata log that is corrupt at startup.
             Self::Replacing { .. } => {

@@ -1,6 +1,6 @@
 //! A replica without any producer snapshot has forgotten the producers of its deleted segments, and could append a retry of such a batch again.
 //!
-//! It is replaced like a corrupt one (`corruption.rs`). If no other replica is in the ISR or ELR, it is opened as it is: its records are intact.
+//! It is replaced like a corrupt one (`corruption.rs`). If no other replica can take its place, it is opened as it is: its records are intact.
 
 use super::ReplicaManager;
 use super::log_state::LogState;
@@ -8,7 +8,7 @@ use crate::broker::context::Context;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::log::producers::SNAPSHOTS_LOST;
-use crate::partition::{Loss, PartitionId, Role, Shape};
+use crate::partition::{Loss, Partition, PartitionId, Role, Shape};
 use crate::probe;
 
 impl ReplicaManager {
@@ -20,9 +20,12 @@ impl ReplicaManager {
     }
 
     pub(super) fn open_without_snapshots_if_last(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
-        let lacks_snapshots = |role: &Role| matches!(role, Role::Offline { why, loss: Loss::Log | Loss::Given } if why == SNAPSHOTS_LOST);
-        let Some(partition) = self.get(id).filter(|partition| lacks_snapshots(&partition.role)) else { return };
-        if !cx.status().has_caught_up() || image.partition(id).is_none_or(|state| state.is_held_by_others(cx.me())) {
+        let Some((partition, state)) = self.get(id).filter(|it| lacks_snapshots(it)).and_then(|it| Some((it, image.partition(id)?))) else {
+            return;
+        };
+        let me = cx.me();
+        let is_replaceable = if state.leader == Some(me) { state.can_spare(me, image.brokers()) } else { state.is_held_by_others(me) };
+        if is_replaceable || !cx.status().has_caught_up() {
             return;
         }
         probe!("the last replica is opened without its producer snapshots");
@@ -31,4 +34,8 @@ impl ReplicaManager {
         self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
         self.submit_shape(cx, id, Shape::Reopen);
     }
+}
+
+pub(super) fn lacks_snapshots(partition: &Partition) -> bool {
+    matches!(&partition.role, Role::Offline { why, loss: Loss::Log | Loss::Given } if why == SNAPSHOTS_LOST)
 }

@@ -13,6 +13,7 @@ use klamm_core::id::Offset;
 use klamm_core::log::producers::Producers;
 use klamm_core::probe;
 use klamm_core::store::StoreFault;
+use std::io;
 
 /// Must precede the removal of the snapshots above `end`, in a log whose first segment is at `first`. Returns whether it has saved one there.
 pub(crate) async fn ensure(dir: &Dir, folder: &str, first: Offset, end: Offset) -> Result<bool, StoreFault> {
@@ -45,7 +46,9 @@ pub(crate) async fn release(dir: &Dir, folder: &str) -> Result<(), StoreFault> {
 
 /// Precedes the deletion of the segments and snapshots below `first`. The caller flushes the bounds.
 pub(crate) async fn require(dir: &Dir, folder: &str, first: Offset) -> Result<(), StoreFault> {
-    let entries = dir.fs.list(folder).await.map_err(|error| dir.fault("listing", folder, &error))?;
+    let failed =
+        |error: io::Error| if error.kind() == io::ErrorKind::NotFound { StoreFault::Gone } else { dir.fault("listing", folder, &error) };
+    let entries = dir.fs.list(folder).await.map_err(failed)?;
     let has_one = folder != METADATA_FOLDER && Inventory::of(entries).snapshots.last() >= Some(&first);
     dir.bounds.update(folder, |bound| bound.needs_snapshot = has_one).await.map_err(|error| dir.bounds_failed(&error))
 }

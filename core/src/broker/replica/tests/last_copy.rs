@@ -1,8 +1,8 @@
 //! A replica that may have the last good copy of its records or producers.
 
 use crate::broker::fixture::{
-    BROKER_EPOCH, CONTROLLER, Fixture, ME, PEER, T0, batch, catches, config, corrupt_at, dir_id, found_log, partition, recovered, reopened,
-    topic, topic_config,
+    BROKER_EPOCH, CONTROLLER, Fixture, ME, PEER, T0, batch, catches, config, corrupt_at, dir_id, found_log, partition, recovered,
+    registration, reopened, topic, topic_config,
 };
 use crate::controller::{Record, directory};
 use crate::error::ErrorCode;
@@ -14,6 +14,7 @@ use crate::protocol::Request;
 use crate::store::StoreFault;
 use crate::store::op::StoreOp;
 use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsResponse, DirectoryResult, PartitionResult, TopicResult};
+use crate::wire::records::metadata::RegisterBrokerRecord;
 
 fn is_reopen(op: &StoreOp) -> bool {
     matches!(op, StoreOp::Reopen { .. })
@@ -65,9 +66,10 @@ fn a_written_off_log_is_opened_again_when_no_other_replica_is_left() {
     let mut f = corrupt_follower();
     answer_assignment(&mut f, ErrorCode::NONE);
     f.apply([written_off(&[PEER], 1)]);
-    assert!(f.replicas.log(T0).is_none() && f.op(is_reopen).is_none());
+    let reloads = |op: &StoreOp| matches!(op, StoreOp::Truncate { to, .. } if *to >= Offset(5));
+    assert!(f.replicas.log(T0).is_none() && f.op(reloads).is_none());
     f.apply([written_off(&[], 2)]);
-    f.complete(is_reopen, reopened(ending_at(5)));
+    f.complete(reloads, reopened(ending_at(5)));
     assert_eq!(answer_assignment(&mut f, ErrorCode::NONE), [directory::KEPT, dir_id(0)]);
     f.apply([partition(T0, &[ME, PEER], &[ME], 3)]);
     assert_eq!(f.replicas.leader(T0).map(|leader| leader.log.end()), Some(Offset(5)));
@@ -107,4 +109,18 @@ fn a_log_without_producer_snapshots_is_replaced_unless_it_is_the_last_one() {
     f.apply([written_off(&[], 1)]);
     f.complete(is_reopen, reopened(ending_at(5)));
     assert!(f.replicas.log(T0).is_some());
+}
+
+#[test]
+fn a_leader_without_producer_snapshots_neither_waits_for_a_dead_replica_nor_yields_to_an_incomplete_one() {
+    let lost = StoreFault::Damaged { at: Offset(2), why: SNAPSHOTS_LOST.to_owned() };
+    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Err(lost))], &[])).running();
+    let Record::Partition(mut record) = partition(T0, &[ME, PEER, CONTROLLER], &[ME], 0) else { unreachable!() };
+    record.eligible_leader_replicas = Some(vec![PEER]);
+    f.apply([topic("t"), topic_config("t", "unclean.leader.election.enable", "true"), Record::Partition(record)]);
+    let Record::RegisterBroker(peer) = registration(PEER, Uuid::ZERO) else { unreachable!() };
+    f.image.replay(&Record::RegisterBroker(RegisterBrokerRecord { fenced: true, ..peer })).unwrap();
+    assert_eq!(answer_assignment(&mut f, ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE), [directory::LOST, directory::KEPT]);
+    f.complete(is_reopen, reopened(ending_at(5)));
+    assert!(f.replicas.leader(T0).is_some());
 }
