@@ -6,7 +6,7 @@
 //!
 //! A corrupt log may be the best copy left, so it is emptied only once the leader has shown that its own log is open, by answering `ListOffsets`.
 //! An earlier fetch is no proof: that broker may have lost its disk since. The leader's log may be corrupt elsewhere, so the old segments stay on disk
-//! until they are replicated again (`replaced.rs`). If the other replicas fail before it is emptied, it is opened again and takes part in the election.
+//! until they are replicated again (`replaced.rs`). If the other replicas fail before it is emptied, it takes part in the election (`written_off.rs`).
 
 use super::events::{MetadataLogEvent, ReplicaEvent};
 use super::log_state::LogState;
@@ -16,14 +16,13 @@ use super::{Call, METADATA, ReplicaManager, Timer};
 use crate::broker::config::ms;
 use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Context, StoreOutcome, broker_peer};
 use crate::broker::io::Lane;
-use crate::controller::{Image, image};
-use crate::error::ErrorCode;
+use crate::controller::Image;
 use crate::id::{BrokerId, LeaderEpoch, Offset};
-use crate::partition::{Damage, Loss, Partition, PartitionId, Role, Shape};
+use crate::partition::{Damage, Loss, Partition, PartitionId, Role};
+use crate::probe;
 use crate::store::StoreFault;
 use crate::store::op::Stored;
 use crate::wire::batch::Batch;
-use crate::{mutant, probe};
 use std::time::Duration;
 
 /// The delay before a leader that did not answer, or whose log is offline, is asked again.
@@ -95,18 +94,10 @@ impl ReplicaManager {
             // A log that is being truncated is reported again when it is online.
             (Role::Opening | Role::Leader(_) | Role::Follower(_) | Role::Offline { .. }, _) => return,
         };
-        self.take_offline(id, why, Loss::Given);
+        if let Some(log) = self.write_off(id, why) {
+            self.keep_written_off_log(cx, id, log);
+        }
         self.update_role(cx, image, id);
-    }
-
-    /// A log that did not open at startup stays offline: only a start applies the journal to it.
-    pub(super) fn reopen_written_off_log(&mut self, cx: &mut Context, id: PartitionId) {
-        let Some(partition) = self.get(id).filter(|partition| partition.damage.is_some() && !mutant!(WrittenOffForGood)) else { return };
-        probe!("a log that was written off is opened again");
-        cx.warn(format!("{}: opening the corrupt log again: no other replica is in the ISR or ELR", partition.folder()));
-        // This removes nothing. `Reopen` would take a corrupt batch that is not synced for a torn write, and cut off the intact ones after it.
-        self.suspend(cx, id, LogState::Truncating { leader: None }, ErrorCode::KAFKA_STORAGE_ERROR);
-        self.submit_shape(cx, id, Shape::Truncate { to: Offset(i64::MAX) });
     }
 
     /// Takes the next step towards an empty log for a replica that was written off.
@@ -155,9 +146,4 @@ impl ReplicaManager {
         cx.warn(format!("{}: deleting the corrupt local replica; re-replicating from broker {leader}", self.table[&id].folder()));
         self.replace_log(cx, id, Offset::ZERO);
     }
-}
-
-/// Whether no other replica is known to have all committed records, and none leads.
-pub(super) fn has_no_candidate(state: &image::Partition, me: BrokerId) -> bool {
-    state.leader.is_none() && !state.is_held_by_others(me)
 }

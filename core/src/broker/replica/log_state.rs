@@ -58,7 +58,7 @@ impl LogState {
     fn can_become(self, next: Self) -> bool {
         match next {
             Self::Opening => matches!(self, Self::Online | Self::Offline(Loss::Room | Loss::Log | Loss::Given)),
-            Self::Truncating { .. } => matches!(self, Self::Online | Self::Offline(Loss::Room | Loss::Given)),
+            Self::Truncating { .. } => matches!(self, Self::Online | Self::Offline(Loss::Room)),
             Self::Online => self != Self::Online,
             // From `Opening`: a metadata log that is corrupt at startup.
             Self::Replacing { .. } => {
@@ -125,6 +125,7 @@ impl ReplicaManager {
         self.states.0.remove(&id);
         self.restarts.remove(id);
         self.replacements.remove(id);
+        self.written_off.remove(id);
         self.newer_leaders.remove(&id);
         self.sequence_gaps.remove(id);
         self.table.remove(id)
@@ -148,10 +149,16 @@ impl ReplicaManager {
         self.close_log(id, LogState::Offline(loss), Role::Offline { why, loss }, ErrorCode::KAFKA_STORAGE_ERROR);
     }
 
+    /// Enters `Offline(Given)`. Returns the log if it was online.
+    pub(super) fn write_off(&mut self, id: PartitionId, why: String) -> Option<Log> {
+        self.close_log(id, LogState::Offline(Loss::Given), Role::Offline { why, loss: Loss::Given }, ErrorCode::KAFKA_STORAGE_ERROR)
+    }
+
     fn close_log(&mut self, id: PartitionId, next: LogState, role: Role, code: ErrorCode) -> Option<Log> {
         let partition = self.table.get_mut(id)?;
         self.states.transition(partition, next);
         partition.life += 1;
+        self.written_off.remove(id);
         self.tails.forget(partition.log);
         self.end_role(id, role, code)
     }

@@ -36,6 +36,7 @@ mod stale_logs;
 mod strays;
 mod table;
 mod traffic;
+mod written_off;
 
 pub(crate) use append::Appended;
 pub(crate) use at_risk::is_metadata_current;
@@ -81,6 +82,10 @@ enum Operation {
         life: u32,
     },
     Sync {
+        id: PartitionId,
+        life: u32,
+    },
+    SyncWrittenOff {
         id: PartitionId,
         life: u32,
     },
@@ -159,6 +164,7 @@ pub(crate) struct ReplicaManager {
     states: log_state::LogStates,
     restarts: restart::Restarts,
     replacements: replaced::Replacements,
+    written_off: written_off::WrittenOff,
     epoch_saves: epoch_saves::EpochSaves,
     provisioning: provision::Provisioning,
     not_found: lost_logs::NotFound,
@@ -192,6 +198,7 @@ impl ReplicaManager {
             states: log_state::LogStates::default(),
             restarts: restart::Restarts::default(),
             replacements: replaced::Replacements::default(),
+            written_off: written_off::WrittenOff::default(),
             epoch_saves: epoch_saves::EpochSaves::default(),
             provisioning: provision::Provisioning::default(),
             not_found: lost_logs::NotFound::default(),
@@ -357,6 +364,7 @@ impl ReplicaManager {
         match operation {
             Operation::Shape { id, shape } => self.on_shaped(cx, image, id, shape, outcome),
             Operation::Move { id, number, step } => self.on_move_step(cx, image, id, number, step, outcome),
+            Operation::SyncWrittenOff { id, life } => self.on_written_off_synced(cx, image, (id, life), &outcome),
             Operation::Write { id, life }
             | Operation::Sync { id, life }
             | Operation::SaveProducers { id, life, .. }

@@ -1,7 +1,7 @@
 //! Makes an online replica leader or follower, as the committed metadata says.
 
-use super::corruption::has_no_candidate;
 use super::events::{Leadership, ReplicaEvent};
+use super::written_off::has_no_candidate;
 use super::{METADATA, ReplicaManager};
 use crate::broker::context::Context;
 use crate::config::TopicConfig;
@@ -40,7 +40,7 @@ impl ReplicaManager {
         // Nor does one that is written off, so its log has records only if it is the old one.
         let (leads, followed) = (leader == Some(me), leader.filter(|_| is_assigned_to_dir(state, me) && !is_written_off));
         match &partition.role {
-            Role::Offline { loss: Loss::Given, .. } if has_no_candidate(state, me) => self.reopen_written_off_log(cx, id),
+            Role::Offline { loss: Loss::Given, .. } if has_no_candidate(state, me) => self.resume_written_off_log(cx, image, id),
             Role::Offline { loss: Loss::Given, .. } => self.replace_lost_replica(cx, image, id),
             Role::Opening | Role::Offline { loss: Loss::Log | Loss::Room | Loss::Directory, .. } => {}
             Role::Leader(leader) if leads && leader.epoch == state.leader_epoch => self.update_isr_from_metadata(cx, image, id, state),

@@ -12,7 +12,7 @@ use crate::log::producers::SNAPSHOTS_LOST;
 use crate::probe::Mutation;
 use crate::protocol::Request;
 use crate::store::StoreFault;
-use crate::store::op::StoreOp;
+use crate::store::op::{StoreOp, Stored};
 use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsResponse, DirectoryResult, PartitionResult, TopicResult};
 use crate::wire::records::metadata::RegisterBrokerRecord;
 
@@ -62,14 +62,13 @@ fn a_log_stays_online_if_the_controller_accepts_only_that_it_is_kept() {
 }
 
 #[test]
-fn a_written_off_log_is_opened_again_when_no_other_replica_is_left() {
+fn a_written_off_log_goes_back_in_use_when_no_other_replica_is_left() {
     let mut f = corrupt_follower();
     answer_assignment(&mut f, ErrorCode::NONE);
     f.apply([written_off(&[PEER], 1)]);
-    let reloads = |op: &StoreOp| matches!(op, StoreOp::Truncate { to, .. } if *to >= Offset(5));
-    assert!(f.replicas.log(T0).is_none() && f.op(reloads).is_none());
     f.apply([written_off(&[], 2)]);
-    f.complete(reloads, reopened(ending_at(5)));
+    assert!(f.replicas.log(T0).is_none());
+    f.complete(|op| matches!(op, StoreOp::Sync { .. }), Ok(Stored::Synced { end: Offset(5) }));
     assert_eq!(answer_assignment(&mut f, ErrorCode::NONE), [directory::KEPT, dir_id(0)]);
     f.apply([partition(T0, &[ME, PEER], &[ME], 3)]);
     assert_eq!(f.replicas.leader(T0).map(|leader| leader.log.end()), Some(Offset(5)));
@@ -78,7 +77,7 @@ fn a_written_off_log_is_opened_again_when_no_other_replica_is_left() {
 
 #[test]
 fn the_mutant_that_gives_it_up_for_good_is_caught() {
-    catches(Mutation::WrittenOffForGood, a_written_off_log_is_opened_again_when_no_other_replica_is_left);
+    catches(Mutation::WrittenOffForGood, a_written_off_log_goes_back_in_use_when_no_other_replica_is_left);
 }
 
 #[test]
