@@ -217,6 +217,18 @@ impl Plan {
         self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Rot { .. }))
     }
 
+    /// Whether some nodes of the mesh pass for Apache Kafka.
+    pub(crate) fn has_kafka_dialect(&self) -> bool {
+        self.seed % 4 == 1
+    }
+
+    /// Whether those also announce none of klamm's extensions. These protect against the loss of a replica's data, which Kafka does not survive in the
+    /// same way (docs/MIGRATION.md).
+    pub(crate) fn has_kafka_without_extensions(&self) -> bool {
+        let loses_data = |fault: &Fault| matches!(fault, Fault::Rot { .. } | Fault::Spoil { .. }) || fault.takes_a_disk();
+        self.has_kafka_dialect() && self.durability == Durability::Fsync && !self.faults.iter().any(|(_, fault)| loses_data(fault))
+    }
+
     /// Whether copies may be gone, or bad, that are then filled anew.
     #[must_use]
     pub fn fills_anew(&self) -> bool {

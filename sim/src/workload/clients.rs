@@ -1,6 +1,5 @@
 //! The clients that a plan starts with, and their settings.
 
-use crate::cluster::mesh::kafka_dialect::KafkaDialect;
 use crate::plan::SECOND;
 use crate::plan::current::{Fault, Plan};
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
@@ -267,7 +266,7 @@ pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::Kept {
     let drifted = if drifts { 2 * drifted(plan) } else { 0 };
     let kept = compacted::Kept::new(knobs, jumps(plan).map(i64::abs).sum::<i64>() + drifted);
     // Kafka does not tell how far it has compacted, so a consumer can read a value from it after another replica has removed the tombstone.
-    let has_kafka = plan.brokers().count() > 1 && KafkaDialect::of(plan).is_some_and(KafkaDialect::lacks_extensions);
+    let has_kafka = plan.brokers().count() > 1 && plan.has_kafka_without_extensions();
     if has_kafka && knobs.has_short_retention() { compacted::Kept { tombstones_ms: 0, ..kept } } else { kept }
 }
 

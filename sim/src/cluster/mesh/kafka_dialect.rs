@@ -1,9 +1,8 @@
 //! Rewrites messages between nodes as Apache Kafka would send or read them. In some runs, no node can rely on what only klamm does.
 
-use crate::plan::current::{Fault, Plan};
+use crate::plan::current::Plan;
 use klamm::PeerVersions;
 use klamm_core::broker::View;
-use klamm_core::config::Durability;
 use klamm_core::controller::Image;
 use klamm_core::controller::features::TRANSACTION_FEATURE;
 use klamm_core::id::CallId;
@@ -34,15 +33,8 @@ pub(crate) struct KafkaDialect {
 
 impl KafkaDialect {
     pub(crate) fn of(plan: &Plan) -> Option<Self> {
-        // The extensions protect against the loss of a replica's data, which Kafka does not survive in the same way (docs/MIGRATION.md).
-        let loses_data = plan.durability != Durability::Fsync
-            || plan.faults.iter().any(|(_, fault)| {
-                matches!(
-                    fault,
-                    Fault::Rot { .. } | Fault::Wipe { .. } | Fault::WipeVoter { .. } | Fault::LoseSecondDisk { .. } | Fault::Spoil { .. }
-                )
-            });
-        (plan.seed % 4 == 1).then_some(Self { nodes: plan.seed / 8 % 7 + 1, is_old: plan.seed % 8 == 5, lacks_extensions: !loses_data })
+        let (seed, lacks_extensions) = (plan.seed, plan.has_kafka_without_extensions());
+        plan.has_kafka_dialect().then_some(Self { nodes: seed / 8 % 7 + 1, is_old: seed % 8 == 5, lacks_extensions })
     }
 
     /// Only the codec drops the fields that an older version does not have.

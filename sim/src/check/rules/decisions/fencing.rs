@@ -30,9 +30,8 @@ struct Session {
 
 impl Fencing {
     /// A new controller gives every broker a full session, and one that is not a voter the time to find it.
-    pub(super) fn new(step: Step<'_>) -> Self {
-        let is_voter = |id| step.view.quorum_voters().is_some_and(|voters| voters.iter().any(|voter| voter.id == id));
-        let grace = |id| if is_voter(id) { Duration::ZERO } else { step.bounds.discovery.saturating_sub(step.bounds.session) };
+    pub(super) fn new(step: Step<'_>, voters: &[BrokerId]) -> Self {
+        let grace = |id| if voters.contains(&id) { Duration::ZERO } else { step.bounds.discovery.saturating_sub(step.bounds.session) };
         let sessions = step.view.image().brokers().iter().filter(|(id, _)| **id != step.view.id()).map(|(id, it)| {
             let heard = Since { earliest: step.now, latest: step.now.after(grace(*id)) };
             (*id, Session { epoch: it.epoch, is_fenced: it.is_fenced, is_stopping: it.is_stopping, heard, penalty: None })

@@ -66,6 +66,8 @@ struct Term {
     epoch: LeaderEpoch,
     /// The log end offset after the previous step.
     end: Offset,
+    /// The voters at its election. A change can follow in the step that activates it.
+    voters: Vec<BrokerId>,
     /// The controller is active once its whole log is committed.
     active: Option<(fencing::Fencing, isr_records::IsrRecords)>,
 }
@@ -144,9 +146,12 @@ impl Decisions {
         let Some(leader) = view.quorum_led().and_then(|_| view.partition(View::METADATA)).and_then(Partition::leader) else {
             return Ok(());
         };
-        let term = self.term.get_or_insert(Term { epoch: leader.epoch, end: leader.log.end(), active: None });
+        let term = self.term.get_or_insert_with(|| {
+            let voters = view.quorum_voters().into_iter().flat_map(|voters| voters.iter()).map(|voter| voter.id).collect();
+            Term { epoch: leader.epoch, end: leader.log.end(), voters, active: None }
+        });
         if leader.high() >= std::mem::replace(&mut term.end, leader.log.end()) && leader.high() > leader.epoch_start {
-            term.active.get_or_insert_with(|| (fencing::Fencing::new(step), Default::default()));
+            term.active.get_or_insert_with(|| (fencing::Fencing::new(step, &term.voters), Default::default()));
         }
         let Some((fencing, isr_records)) = &mut term.active else { return Ok(()) };
         fencing.check(step).map_err(named("fencing"))?;
