@@ -542,7 +542,7 @@ fn at_starts(faults: &mut Vec<(u64, Fault)>, most: u32, rng: &mut Rng, mut fault
     faults.shared_sort();
 }
 
-/// In a quarter of the runs files are spoilt.
+/// In a quarter of the runs, files beside the logs are corrupted or removed.
 pub(super) fn with_spoilt_files(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     use Spoilt as S;
     let kinds = [S::Producers, S::Index, S::Epochs, S::Points, S::Highs, S::Metadata];

@@ -44,7 +44,7 @@ impl Rule for Causes {
 fn may_be_fenced(facts: Facts<'_>, broker: BrokerId) -> bool {
     // A heartbeat that was lost in a fault is given up after the request timeout.
     let since = facts.ago(facts.bounds.session + REQUEST_TIMEOUT + facts.bounds.slack);
-    // A controller that has failed for good fences nobody, and every broker must find its successor in time.
+    // A controller that has failed permanently fences no broker, and every broker must find its successor in time.
     let is_failover =
         matches!(facts.health.outage(), Some((_, Outage::Crash(_) | Outage::PowerLoss(_) | Outage::Pause(_) | Outage::Isolation(_))))
             && !facts.health.is_affected(facts.plan.nodes().filter(|node| facts.health.victim() != Some(*node)), since);
