@@ -178,7 +178,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::IsrStaleBroker | M::ProposalNamesNewest => Profile::Rejoins,
         M::LossForgotten | M::CleanWhileLoading => Profile::PageCache,
         M::LastLeaderElected => Profile::Outages,
-        M::SoleCopyUnsynced | M::WrittenOffForGood => Profile::Unreadable,
+        M::SoleCopyUnsynced => Profile::Unreadable,
         M::RestartForgetsProducers => Profile::Deletions,
         M::EmptiedLeads | M::VoidForgotten | M::MoveUntold | M::StoppedEarly | M::UntoldCounts => Profile::Directories,
         M::ElrClearedUntold | M::TwoChangesAtOnce | M::WipedVotesTwice | M::HwNotVoters => Profile::Moves,

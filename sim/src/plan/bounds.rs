@@ -26,8 +26,10 @@ pub(crate) struct Bounds {
     pub(crate) quorum_fetch: Duration,
     /// From the failure of the active controller until all nodes know its successor, with three rounds of voting.
     pub(crate) election: Duration,
-    /// How long a new controller may wait for a broker that is not a voter.
-    pub(crate) discovery: Duration,
+    /// `controller.quorum.request.timeout.ms`
+    quorum_request: Duration,
+    /// `controller.quorum.election.backoff.max.ms`
+    election_backoff: Duration,
 }
 
 impl Plan {
@@ -48,12 +50,20 @@ impl Plan {
             disk_stall: ms(if self.seed.is_multiple_of(3) { 500 } else { 2_000 }),
             quorum_fetch: ms(fetch),
             election: 2 * (ms(fetch) + ms(timeout)) + 3 * (2 * ms(election) + ms(backoff)),
-            discovery: ms(fetch + (timeout + 500) * (self.voters().count() as u64 / 2) + backoff + 500),
+            quorum_request: ms(timeout),
+            election_backoff: ms(backoff),
         }
     }
 }
 
 impl Bounds {
+    /// How long a broker that is not a voter may need to find a new controller. It gives up on the previous one, waits for a fetch from each voter
+    /// that may be down, backs off, and sends a heartbeat.
+    pub(crate) fn discovery(self, voters: usize) -> Duration {
+        let (fetch_wait, heartbeat) = (Duration::from_millis(500), Duration::from_millis(500));
+        self.quorum_fetch + (self.quorum_request + fetch_wait) * (voters / 2) as u32 + self.election_backoff + heartbeat
+    }
+
     /// From a node's failure until clients are served by others. A client may meanwhile run into the failed node three times.
     pub(crate) fn failover(self) -> Duration {
         self.election + self.session + 3 * REQUEST_TIMEOUT + 4 * self.slack

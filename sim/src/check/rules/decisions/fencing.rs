@@ -31,9 +31,9 @@ struct Session {
 impl Fencing {
     /// A new controller gives every broker a full session, and one that is not a voter the time to find it.
     pub(super) fn new(step: Step<'_>, voters: &[BrokerId]) -> Self {
-        let grace = |id| if voters.contains(&id) { Duration::ZERO } else { step.bounds.discovery.saturating_sub(step.bounds.session) };
+        let grace = step.bounds.discovery(voters.len()).saturating_sub(step.bounds.session);
         let sessions = step.view.image().brokers().iter().filter(|(id, _)| **id != step.view.id()).map(|(id, it)| {
-            let heard = Since { earliest: step.now, latest: step.now.after(grace(*id)) };
+            let heard = Since::exactly(if voters.contains(id) { step.now } else { step.now.after(grace) });
             (*id, Session { epoch: it.epoch, is_fenced: it.is_fenced, is_stopping: it.is_stopping, heard, penalty: None })
         });
         Self(sessions.collect())
