@@ -68,6 +68,7 @@ fn ships_all<F: Future<Output = ()> + 'static>(seed: u64, ship: fn(Process, Tabl
 }
 
 #[test]
+#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn who_commits_before_the_work_is_done_skips_some() {
     for seed in seeds(0..3) {
         ships_all(seed, ship_and_commit).unwrap();
@@ -93,6 +94,7 @@ async fn ship_shared(it: Process, shipped: Table<BTreeSet<String>>, accepts_firs
 }
 
 #[test]
+#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn a_share_consumer_that_accepts_before_the_work_is_done_skips_some() {
     let ships_all = |seed, accepts_first| {
         let (next, shipped) = (Rc::new(Cell::new(0)), Table::<BTreeSet<String>>::default());
@@ -158,6 +160,7 @@ fn charges(seed: u64, is_durable: bool) -> u32 {
 }
 
 #[test]
+#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn an_outbox_sends_twice_and_only_who_remembers_charges_once() {
     let twice = (1..21).find(|seed| charges(*seed, false) > 1).expect("a crash between charging and committing is nothing rare");
     for seed in seeds(0..3).chain([twice]).collect::<BTreeSet<_>>() {
@@ -250,6 +253,7 @@ fn invoices(seed: u64, is_atomic: bool) -> usize {
 }
 
 #[test]
+#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn output_is_exactly_once_only_if_the_offsets_are_in_its_transaction() {
     let twice = (1..21).find(|seed| invoices(*seed, false) > 1).expect("some process crashes between the two commits");
     for seed in seeds(0..2).chain([twice]).collect::<BTreeSet<_>>() {

@@ -27,9 +27,14 @@ fn alias() -> Vec<String> {
 pub(crate) fn build() -> PathBuf {
     let alias = alias();
     let after = |word: &str| alias.iter().skip_while(|w| *w != word).nth(1).expect("the alias says so").clone();
-    let words = alias.iter().map(String::as_str).filter(|word| !["--quiet", "--"].contains(word));
-    let words = words.map(|word| if word == "run" { "build" } else { word });
     eprintln!("building the simulator in {}; the first time takes some minutes", after("--target-dir"));
+    let status = cargo("build").args(["--bin", "klamm-sim"]).status().expect("cargo starts");
+    assert!(status.success(), "the simulator does not build");
+    root().join(after("--target-dir")).join(after("--profile")).join(after("--bin"))
+}
+
+/// A Cargo command with the profile, flags and target folder of `cargo sim`.
+fn cargo(command: &str) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // Whatever flags the outer build has, they would take the place of the alias's.
     for variable in ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS", "CARGO_BUILD_RUSTFLAGS", "CARGO_BUILD_TARGET"] {
@@ -41,9 +46,12 @@ pub(crate) fn build() -> PathBuf {
             cargo.env_remove(name);
         }
     }
-    let status = cargo.current_dir(root()).args(words).status().expect("cargo starts");
-    assert!(status.success(), "the simulator does not build");
-    root().join(after("--target-dir")).join(after("--profile")).join(after("--bin"))
+    let mut words = alias();
+    let binary = words.iter().position(|word| word == "--bin").expect("the alias names a binary");
+    words.drain(binary..binary + 2);
+    words.retain(|word| !["run", "--quiet", "--"].contains(&word.as_str()));
+    cargo.current_dir(root()).arg(command).args(words);
+    cargo
 }
 
 /// Runs the simulator; its output, and whether it ended well.
@@ -64,6 +72,13 @@ fn twice(binary: &Path, seed: &str) -> String {
     let [one, other] = [(); 2].map(|()| sim(binary, &["run", "--tier", "madsim", "--nodes", "1", "--seed", seed]).0);
     assert_eq!(line(&one), line(&other), "seed {seed}");
     line(&one).split_once(" trace ").expect("it has a trace").1.to_owned()
+}
+
+#[test]
+fn all_ignored_tests_pass_in_the_optimized_build() {
+    let output = cargo("test").args(["--test", "it", "--", "--ignored"]).output().expect("cargo starts");
+    let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success() && text.contains("test result: ok.") && !text.contains(" 0 passed"), "{text}");
 }
 
 #[test]

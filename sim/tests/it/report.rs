@@ -45,6 +45,7 @@ fn data(page: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn a_report_changes_nothing_and_shows_what_was_found() {
     let (recorded, sheet) = recorded(1, &[FOUND]);
     let (plain, _) = nested::sim(&nested::build(), &["run", "--nodes", "3", "--seed", "1"]);
@@ -87,6 +88,7 @@ fn a_report_changes_nothing_and_shows_what_was_found() {
 }
 
 #[test]
+#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn where_something_takes_too_long_the_story_tells_who_stood_and_who_won() {
     let (_, sheet) = recorded(2, &["liveness: __cluster_metadata-0 is not served"]);
     let data = data(&report::page(&sheet));

@@ -46,6 +46,7 @@ fn the_contract_holds_on_the_faulty_disk() {
 }
 
 #[test]
+#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn what_was_acknowledged_survives_crashes() {
     let mut total = crash::Seen::default();
     // `KLAMM_STORE_SEEDS=5000` runs more of them.
@@ -60,6 +61,7 @@ fn what_was_acknowledged_survives_crashes() {
 }
 
 #[test]
+#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn cleaning_keeps_the_newest_of_each_key_whatever_crashes() {
     let mut total = clean::Seen::default();
     let seeds = std::env::var("KLAMM_STORE_SEEDS").map_or(60, |seeds| seeds.parse().expect("a number of seeds"));
@@ -73,6 +75,7 @@ fn cleaning_keeps_the_newest_of_each_key_whatever_crashes() {
 /// Each guard of a cleaning, when it is taken away, is missed.
 #[cfg(feature = "sim")]
 #[test]
+#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn each_missing_guard_of_a_cleaning_is_noticed() {
     use klamm_core::probe::{Mutation, activate};
     for mutant in [Mutation::TombstoneEarly, Mutation::SwapUnsure, Mutation::GapsNotedLate] {
