@@ -24,12 +24,14 @@ use crate::wire::reduce::retain;
 use crate::wire::scan::{Body, Head, Origin, ScanError, finished, scan};
 use crate::wire::work::{OverBudget, Work};
 use crate::{mutant, probe};
-use key::Key;
+use key::{Digest, Key};
 use offset_map::OffsetMap;
 use std::collections::BTreeSet;
 
 /// Markers that one compaction may remove. Each takes memory until then.
 const SPENT_MARKERS_MAX: usize = 1 << 20;
+/// Records whose keys are looked up together. Each lookup misses the CPU's caches, and the misses overlap only if little else is done between them.
+const LOOKUP_RECORDS: usize = 256;
 
 /// What decides about records beside the records.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -156,10 +158,10 @@ impl Newest {
     pub fn take_in_within(&mut self, batch: &Batch, work: &mut Work) -> Result<(), OverBudget> {
         let header = batch.header();
         // A batch that cannot be decoded to its end supersedes no record, so it is checked first.
-        if !header.is_control() && self.is_aborted(header) == Some(false) && finished(each_record(batch, 0, work, |_, _, _| {}))?.is_ok() {
-            let read = each_record(batch, self.salt, &mut Work::unlimited(), |head, body, key| {
-                if body.has_key {
-                    self.offsets.insert(key.digest(), head.offset(header));
+        if !header.is_control() && self.is_aborted(header) == Some(false) && finished(check_records(batch, work))?.is_ok() {
+            let read = read_records(batch, self.salt, &mut Work::unlimited(), |records| {
+                for record in records.iter().filter(|record| record.body.has_key) {
+                    self.offsets.insert(record.key, record.head.offset(header));
                 }
             });
             read.expect("the batch was just decoded");
@@ -185,8 +187,8 @@ impl Newest {
             && !(is_last && terms.producers.contains(&marker.producer_id))
     }
 
-    fn has_newer(&self, key: &mut Key, offset: Offset) -> bool {
-        self.offsets.get(key.digest()).is_some_and(|newest| newest > offset)
+    fn has_newer(&self, key: Digest, offset: Offset) -> bool {
+        self.offsets.get(key).is_some_and(|newest| newest > offset)
     }
 }
 
@@ -221,16 +223,18 @@ pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut 
     let horizon = header.delete_horizon();
     let is_over = horizon.is_some_and(|horizon| terms.wall >= horizon && !terms.keeps_tombstones) || mutant!(TombstoneEarly);
     let (mut kept, mut latest, mut has_tombstone) = (Vec::new(), None, false);
-    let read = each_record(batch, newest.salt, work, |head, body, key| {
-        let is_tombstone = !body.has_value || header.is_control();
-        let is_superseded = !header.is_control() && newest.has_newer(key, head.offset(header));
-        let is_expired = is_tombstone && is_over;
-        // Compacted topics take none without a key; this one was not always compacted.
-        let stays = body.has_key && !is_aborted && !is_superseded && !is_expired;
-        kept.push(stays);
-        if stays {
-            latest = latest.max(Some(head.timestamp(header)));
-            has_tombstone |= is_tombstone;
+    let read = read_records(batch, newest.salt, work, |records| {
+        let first = kept.len();
+        kept.extend(records.iter().map(|record| header.is_control() || !newest.has_newer(record.key, record.head.offset(header))));
+        for (Record { head, body, .. }, stays) in records.iter().zip(&mut kept[first..]) {
+            let is_tombstone = !body.has_value || header.is_control();
+            let is_expired = is_tombstone && is_over;
+            // Compacted topics take none without a key; this one was not always compacted.
+            *stays &= body.has_key && !is_aborted && !is_expired;
+            if *stays {
+                latest = latest.max(Some(head.timestamp(header)));
+                has_tombstone |= is_tombstone;
+            }
         }
     });
     if finished(read)?.is_err() {
@@ -257,15 +261,32 @@ pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut 
     Ok(Left::Some(reduced.expect("the batch was just decoded")))
 }
 
-/// Shows `visit` each record with its key.
-fn each_record(batch: &Batch, salt: u64, work: &mut Work, mut visit: impl FnMut(Head, Body, &mut Key)) -> Result<(), ScanError> {
-    let mut key = Key::new(salt);
+struct Record {
+    head: Head,
+    body: Body,
+    key: Digest,
+}
+
+fn check_records(batch: &Batch, work: &mut Work) -> Result<(), ScanError> {
     scan(batch, Origin::Log, work, |scanner| {
-        while let Some(head) = scanner.next_record()? {
+        while scanner.next_checked_record()?.is_some() {}
+        Ok(())
+    })
+}
+
+/// Passes all records to `visit`, up to `LOOKUP_RECORDS` at a time.
+fn read_records(batch: &Batch, salt: u64, work: &mut Work, mut visit: impl FnMut(&[Record])) -> Result<(), ScanError> {
+    let (mut key, mut records) = (Key::new(salt), Vec::new());
+    scan(batch, Origin::Log, work, |scanner| {
+        while let Some((head, body)) = scanner.next_keyed_record(|piece| key.push(piece))? {
+            records.push(Record { head, body, key: key.digest() });
             key.clear();
-            let body = scanner.body(|piece| key.push(piece))?;
-            visit(head, body, &mut key);
+            if records.len() == LOOKUP_RECORDS {
+                visit(&records);
+                records.clear();
+            }
         }
+        visit(&records);
         Ok(())
     })
 }

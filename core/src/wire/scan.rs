@@ -181,22 +181,29 @@ impl<'a> Scanner<'a> {
     /// `next_record` and `body` in one step. The previous record must have been read completely.
     #[inline]
     pub(crate) fn next_checked_record(&mut self) -> Result<Option<(Head, Body)>, ScanError> {
+        self.next_keyed_record(|_| {})
+    }
+
+    /// As `next_checked_record`. `key` receives the key in pieces.
+    #[inline]
+    pub(crate) fn next_keyed_record(&mut self, mut key: impl FnMut(&[u8])) -> Result<Option<(Head, Body)>, ScanError> {
         if self.next_index < self.header.records
             && let Some(record) = buffered::parse(&self.buffer[self.at..], self.header, self.next_index)
         {
             self.work.spend(work::RECORD + record.headers * work::HEADER)?;
+            key(record.key);
             self.next_index += 1;
             self.at += record.bytes;
             self.record_end = self.position();
             return Ok(Some((record.head, record.body)));
         }
-        self.next_streamed_record()
+        self.next_streamed_record(key)
     }
 
     #[inline(never)]
-    fn next_streamed_record(&mut self) -> Result<Option<(Head, Body)>, ScanError> {
+    fn next_streamed_record(&mut self, key: impl FnMut(&[u8])) -> Result<Option<(Head, Body)>, ScanError> {
         let Some(head) = self.next_record()? else { return Ok(None) };
-        Ok(Some((head, self.body(|_| {})?)))
+        Ok(Some((head, self.body(key)?)))
     }
 
     /// Reads and checks the rest of the current record. `key` receives the key in pieces.

@@ -73,6 +73,16 @@ fn the_newest_record_of_each_key_stays_where_it_was() {
 }
 
 #[test]
+fn a_batch_with_more_records_than_one_lookup_takes_keeps_the_newest_of_each_key() {
+    for count in [LOOKUP_RECORDS, LOOKUP_RECORDS + 1, 20 * LOOKUP_RECORDS + 7] {
+        let keys: Vec<String> = (0..count).map(|at| if at % 3 == 0 { "repeated".to_owned() } else { format!("key {at}") }).collect();
+        let all = plain(0, &keys.iter().map(|key| (key.as_str(), Some("value"))).collect::<Vec<_>>());
+        let expected = (0..count).filter(|at| at % 3 != 0 || at + 3 >= count).map(|at| (at as i64, keys[at].clone()));
+        assert_eq!(left(&left_of(&all, &newest(std::slice::from_ref(&all)), &terms(0, &[])), &all), Some(expected.collect()), "{count}");
+    }
+}
+
+#[test]
 fn a_tombstone_stays_until_the_horizon_that_the_first_cleaning_sets() {
     let value = plain(0, &[("a", Some("1"))]);
     let tombstone = plain(1, &[("a", None), ("b", Some("1"))]);

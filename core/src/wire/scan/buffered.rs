@@ -11,9 +11,11 @@ const HEADERS_MAX: u64 = 64;
 /// Longer varints are rare, and some of them are errors.
 const VARINT_BYTES_MAX: usize = 4;
 
-pub(super) struct Record {
+pub(super) struct Record<'a> {
     pub(super) head: Head,
     pub(super) body: Body,
+    /// Empty if it is null.
+    pub(super) key: &'a [u8],
     pub(super) headers: u64,
     /// The encoded size, including the length prefix.
     pub(super) bytes: usize,
@@ -21,31 +23,31 @@ pub(super) struct Record {
 
 /// Parses the record at the start of `buffer`, which is record number `index` of the batch.
 #[inline]
-pub(super) fn parse(buffer: &[u8], batch: &BatchHeader, index: i32) -> Option<Record> {
+pub(super) fn parse<'a>(buffer: &'a [u8], batch: &BatchHeader, index: i32) -> Option<Record<'a>> {
     let mut rest = buffer;
     let length = usize::try_from(varint(&mut rest)?).ok()?;
     let (record, following) = rest.split_at_checked(length)?;
     let (_attributes, mut rest) = record.split_first()?;
     let create_time = Timestamp(batch.base_timestamp.0.wrapping_add(varint(&mut rest)?.into()));
     let offset_delta = varint(&mut rest).filter(|delta| (0..=batch.last_offset_delta).contains(delta))?;
-    let body = Body { has_key: skip_field(&mut rest)?, has_value: skip_field(&mut rest)? };
+    let key = field(&mut rest)?;
+    let body = Body { has_key: key.is_some(), has_value: field(&mut rest)?.is_some() };
     let headers = u64::try_from(varint(&mut rest)?).ok().filter(|count| *count <= HEADERS_MAX)?;
     for _ in 0..headers {
-        skip_field(&mut rest).filter(|has_name| *has_name)?;
-        skip_field(&mut rest)?;
+        field(&mut rest).filter(Option::is_some)?;
+        field(&mut rest)?;
     }
     let head = Head { index, offset_delta, create_time };
-    rest.is_empty().then_some(Record { head, body, headers, bytes: buffer.len() - following.len() })
+    rest.is_empty().then_some(Record { head, body, key: key.unwrap_or_default(), headers, bytes: buffer.len() - following.len() })
 }
 
-/// Skips a length and that many bytes. Returns whether the field is not null.
+/// Reads a length and that many bytes. The inner `None` is a null field.
 #[inline(always)]
-fn skip_field(rest: &mut &[u8]) -> Option<bool> {
-    let length = varint(rest)?;
-    if length != -1 {
-        *rest = rest.get(usize::try_from(length).ok()?..)?;
+fn field<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+    match varint(rest)? {
+        -1 => Some(None),
+        length => rest.split_off(..usize::try_from(length).ok()?).map(Some),
     }
-    Some(length != -1)
 }
 
 #[inline(always)]

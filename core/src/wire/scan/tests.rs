@@ -86,15 +86,20 @@ proptest! {
             *at.get_mut(&mut bytes) = byte;
         }
         let batch = batch::build(*valid.header(), &bytes);
-        type Next = fn(&mut Scanner<'_>) -> Result<Option<(Head, Body)>, ScanError>;
+        type Next = fn(&mut Scanner<'_>, &mut Vec<u8>) -> Result<Option<(Head, Body)>, ScanError>;
         let read = |next: Next| {
             let mut work = Work::unlimited();
             let all = scan(&batch, Origin::Producer { limit: PLAIN_BYTES_MAX }, &mut work, |scanner| {
-                std::iter::from_fn(|| next(scanner).transpose()).collect::<Result<Vec<_>, _>>()
+                let next_with_key = || {
+                    let mut key = Vec::new();
+                    next(scanner, &mut key).map(|record| record.map(|record| (record, key))).transpose()
+                };
+                std::iter::from_fn(next_with_key).collect::<Result<Vec<_>, _>>()
             });
             (all, work.spent())
         };
-        prop_assert_eq!(read(|scanner| scanner.next_checked_record()), read(|scanner| scanner.next_streamed_record()));
+        let streamed = read(|scanner, key| scanner.next_streamed_record(|piece| key.extend(piece)));
+        prop_assert_eq!(read(|scanner, key| scanner.next_keyed_record(|piece| key.extend(piece))), streamed);
     }
 
     #[test]
