@@ -146,7 +146,7 @@ fn what_belongs_to_a_transaction_or_cannot_be_read_stays() {
         others.take_in(&batch);
         let mut key = Key::new(0);
         key.push(b"a");
-        assert!(!others.has_newer(&mut key, Offset(-1)), "{attributes}");
+        assert!(!others.has_newer(key.digest(), Offset(-1)), "{attributes}");
     }
 }
 
