@@ -138,8 +138,9 @@ struct Seen {
     corruptions: Vec<corruption::Corruption>,
     /// The logs that are re-replicated after corruption, each with the end of the committed records that it had.
     replacing: SortedMap<PartitionId, Offset>,
-    /// The replicas that it has reported as lost, and whether it had their logs open each time.
-    lost_with_log: SortedMap<PartitionId, bool>,
+    /// Its current process, and the logs that this one has open.
+    incarnation: Uuid,
+    open_logs: SortedSet<PartitionId>,
     /// Up to where each log is synced, in a run that loses a page cache.
     synced: SortedMap<PartitionId, Offset>,
 }
@@ -357,10 +358,7 @@ impl Oracle {
                 let verdict = claims::registers(asked.previous_broker_epoch, self.seen(node).died);
                 self.judge(node, verdict);
             }
-            Effect::Call { body: Request::AssignReplicasToDirs(told), .. } => {
-                self.on_assignments_sent(node, view, told);
-                self.judge(node, claims::assigns(view, told));
-            }
+            Effect::Call { body: Request::AssignReplicasToDirs(told), .. } => self.judge(node, claims::assigns(view, told)),
             Effect::Call { body: Request::Fetch(fetch), .. } => self.judge(node, handover::check_fetch(fetch)),
             Effect::Call { body: Request::WriteTxnMarkers(request), .. } => self.see_markers(node, view, request),
             Effect::Halt { why: Halt::Stopped } if !self.seen(node).has_failed => {
@@ -499,6 +497,8 @@ impl Oracle {
             if view.offline_directories().iter().any(|dir| seen.lost_directories.contains(dir)) {
                 seen.mistaken.insert(view.incarnation());
             }
+            seen.incarnation = view.incarnation();
+            seen.open_logs.clear();
             seen.logs.clear();
             seen.fingerprints.clear();
             seen.led.clear();
@@ -548,6 +548,7 @@ impl Oracle {
             self.judge(node, verdict);
         }
         for partition in view.touched() {
+            self.see_open_log(node, partition);
             let seen = self.seen(node);
             if partition.leader().is_none() {
                 seen.led.remove(&partition.id);
@@ -786,8 +787,8 @@ impl Oracle {
                     return Err(words("the partition was created with fewer replicas than the topic's other partitions".to_owned()));
                 }
                 former.map_or(Ok(()), |former| invariant::succession(former, decided)).map_err(words)?;
-                if let Some(former) = former.filter(|_| is_min_unchanged) {
-                    self.check_written_off(image, &topic.name, id, former, decided).map_err(words)?;
+                if is_min_unchanged {
+                    self.check_written_off((&before, image), &topic.name, id).map_err(words)?;
                 }
                 let min = min.filter(|_| former.is_some_and(|former| must_be_confirmed(former, decided)));
                 invariant::partition(decided, min, |id| image.is_active(id)).map_err(words)?;
