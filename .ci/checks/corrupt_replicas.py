@@ -2,6 +2,8 @@
 
 The follower is re-replicated and stops at the leader's corrupt batch, of which only its replaced segments have an intact copy. After
 `klamm repair --from`, both replicas must have every acknowledged record and be in sync, and the replaced segments must be deleted.
+
+Then the follower is corrupted again and repaired without a copy, which drops a record. It must get that back from the leader.
 """
 
 import shutil
@@ -34,12 +36,23 @@ def stop(cluster: Cluster, node: int) -> None:
         raise CheckError(f"node {node} exited with code {code}")
 
 
-def restart_corrupt(cluster: Cluster, node: int) -> None:
+def stop_corrupt(cluster: Cluster, node: int) -> None:
     stop(cluster, node)
     intact = value(CORRUPT_OFFSETS[node])
     [path] = [path for path in (cluster.data(node) / LOG).glob("*.log") if intact in path.read_bytes()]
     path.write_bytes(path.read_bytes().replace(intact, intact[:-1] + b"!"))
+
+
+def restart_corrupt(cluster: Cluster, node: int) -> None:
+    stop_corrupt(cluster, node)
     cluster.start_brokers(node)
+
+
+def repair(cluster: Cluster, node: int, arguments: list[str], code: int, expected: str) -> None:
+    command = [cluster.klamm, "repair", str(Path(cluster.path(node)) / "server.properties"), *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+    if done.returncode != code or expected not in done.stdout:
+        raise CheckError(f"`{' '.join(command)}` exited with code {done.returncode}: {done.stdout}{done.stderr}")
 
 
 def replaced(cluster: Cluster, node: int) -> list[Path]:
@@ -59,11 +72,8 @@ def merge(cluster: Cluster, copy: Path) -> None:
     shutil.copy(cluster.data(FOLLOWER) / "meta.properties", copy)
     cluster.start_brokers(FOLLOWER)
     stop(cluster, LEADER)
-    command = [cluster.klamm, "repair", str(Path(cluster.path(LEADER)) / "server.properties"), "--from", str(copy)]
     for arguments, code in ([], 1), (["--apply", LOG], 0):
-        done = subprocess.run(command + arguments, capture_output=True, text=True, timeout=30, check=False)
-        if done.returncode != code or "another copy has them" not in done.stdout:
-            raise CheckError(f"`{' '.join(command + arguments)}` exited with code {done.returncode}: {done.stdout}{done.stderr}")
+        repair(cluster, LEADER, ["--from", str(copy), *arguments], code, "another copy has them")
     cluster.start_brokers(LEADER)
 
 
@@ -102,6 +112,10 @@ def main() -> None:
         # Until a new write reaches both replicas, a full ISR may be stale metadata.
         acknowledged[cluster.produce(TOPIC, 0, records.batch([value(BATCHES)], at=now))] = value(BATCHES)
         retry("reading the merged log", lambda: require_merged(cluster, acknowledged), 30)
+        stop_corrupt(cluster, FOLLOWER)
+        repair(cluster, FOLLOWER, ["--apply", LOG], 0, "are corrupt or missing")
+        cluster.start_brokers(FOLLOWER)
+        retry("re-replicating the repaired log", lambda: require_merged(cluster, acknowledged), 30)
     print(f"both replicas have all {len(acknowledged)} acknowledged records")
 
 

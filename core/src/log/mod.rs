@@ -11,6 +11,8 @@ pub mod clean;
 mod copy;
 pub mod epochs;
 pub mod producers;
+#[doc(hidden)]
+pub mod repair;
 pub mod replaced;
 pub mod segments;
 pub mod snapshot;

@@ -29,6 +29,7 @@ use klamm_core::collections::SortedSet;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{LeaderEpoch, Offset, ProducerId, Uuid};
 use klamm_core::log::checkpoint::{self, STARTS_FILE};
+use klamm_core::log::repair::marker_path;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
@@ -266,9 +267,12 @@ impl<F: Fs> Directory<F> {
         sync_dir(&self.fs, "").await
     }
 
-    /// Removes or replaces the corrupt batches of a partition. If any are lost, it marks the log as one with gaps, like a compacted log.
+    /// Removes or replaces the corrupt batches of a partition. If any are lost, it marks the log as incomplete, and as one with gaps.
     async fn close_gaps(&self, damage: &Damage) -> io::Result<Vec<String>> {
         let (fs, folder, Range { start, end }) = (&self.fs, &*damage.folder, damage.offsets.clone());
+        if !damage.lost.is_empty() {
+            replace(fs, &marker_path(folder), Bytes::new()).await?;
+        }
         let compacted = read_compacted(fs, folder).await;
         if !damage.lost.is_empty() || !matches!(compacted, Ok(None)) {
             let before = compacted.ok().flatten().unwrap_or_default();

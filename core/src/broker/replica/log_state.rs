@@ -126,6 +126,7 @@ impl ReplicaManager {
         self.restarts.remove(id);
         self.replacements.remove(id);
         self.written_off.remove(id);
+        self.repaired.remove(&id);
         self.newer_leaders.remove(&id);
         self.sequence_gaps.remove(id);
         self.table.remove(id)
@@ -243,6 +244,9 @@ impl ReplicaManager {
     }
 
     pub(super) fn on_shaped(&mut self, cx: &mut Context, image: &Image, id: PartitionId, shape: Shape, outcome: StoreOutcome) {
+        if matches!(shape, Shape::Restart { .. }) && outcome.is_ok() {
+            self.remove_repair_marker(cx, id);
+        }
         match (shape, outcome) {
             (Shape::Create, Ok(_)) => self.on_opened(cx, image, id, Recovered::empty()),
             // A full disk refused the truncation, and the log had to be reopened first.

@@ -27,6 +27,7 @@ mod producer_limits;
 mod provision;
 mod quotas;
 mod remote;
+mod repaired;
 mod replaced;
 mod restart;
 mod roles;
@@ -51,7 +52,7 @@ pub use traffic::Traffic;
 use super::context::{CallOutcome, Calls, Context, Deadline, Operations, StoreOutcome, TimerKind, Timers, earliest};
 use super::health_reports::CurrentLeader;
 use super::storage::{LogManager, StorageEvent};
-use crate::collections::SortedMap;
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{CallId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
@@ -131,6 +132,7 @@ enum Timer {
     RetryAssignments,
     OfferLeadership(PartitionId),
     ProbeLeader(PartitionId),
+    ResolveRepair(PartitionId),
     DeleteReplaced,
     ResumeMoves,
     PendingMoves,
@@ -143,6 +145,7 @@ impl TimerKind for Timer {
             Self::RetryAssignments => "directory assignment retry",
             Self::OfferLeadership(_) => "leadership handover of a corrupt replica",
             Self::ProbeLeader(_) => "replacement of a corrupt log",
+            Self::ResolveRepair(_) => "election or replacement of a repaired log",
             Self::DeleteReplaced => "deletion of replaced segments",
             Self::ResumeMoves | Self::PendingMoves => "moves between log directories",
         }
@@ -165,6 +168,8 @@ pub(crate) struct ReplicaManager {
     restarts: restart::Restarts,
     replacements: replaced::Replacements,
     written_off: written_off::WrittenOff,
+    /// The replicas whose logs have the marker of a repair.
+    repaired: SortedSet<PartitionId>,
     epoch_saves: epoch_saves::EpochSaves,
     provisioning: provision::Provisioning,
     not_found: lost_logs::NotFound,
@@ -199,6 +204,7 @@ impl ReplicaManager {
             restarts: restart::Restarts::default(),
             replacements: replaced::Replacements::default(),
             written_off: written_off::WrittenOff::default(),
+            repaired: SortedSet::new(),
             epoch_saves: epoch_saves::EpochSaves::default(),
             provisioning: provision::Provisioning::default(),
             not_found: lost_logs::NotFound::default(),
@@ -328,6 +334,7 @@ impl ReplicaManager {
             Some(Timer::RetryAssignments) => self.send_assignments(cx, image),
             Some(Timer::OfferLeadership(id)) => self.offer_leadership_again(cx, image, id),
             Some(Timer::ProbeLeader(id)) => self.replace_lost_replica(cx, image, id),
+            Some(Timer::ResolveRepair(id)) => self.update_role(cx, image, id),
             Some(Timer::DeleteReplaced) => self.delete_replaced_segments(cx, image),
             Some(Timer::ResumeMoves) => self.resume_moves(cx, image),
             Some(Timer::PendingMoves) => self.on_pending_moves_timer(cx, image),

@@ -193,6 +193,9 @@ impl ReplicaManager {
         if self.storage.has_replaced_segments(found.log) {
             self.track_replaced_segments(cx, spec.id);
         }
+        if self.storage.was_repaired(found.log) {
+            self.repaired.insert(spec.id);
+        }
         match found.state {
             Ok(recovered) => {
                 self.on_opened(cx, image, spec.id, recovered);

@@ -1,7 +1,6 @@
 //! Makes an online replica leader or follower, as the committed metadata says.
 
 use super::events::{Leadership, ReplicaEvent};
-use super::written_off::has_no_candidate;
 use super::{METADATA, ReplicaManager};
 use crate::broker::context::Context;
 use crate::config::TopicConfig;
@@ -21,9 +20,10 @@ impl ReplicaManager {
     pub(super) fn update_role(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
         self.clear_risk_if_in_sync(cx, image, id);
         self.open_without_snapshots_if_last(cx, image, id);
+        self.resolve_repair(cx, image, id);
         let (Some(state), Some(partition), me) = (image.partition(id), self.get(id), cx.me()) else { return };
         let is_written_off = state.directory(me) == Some(directory::LOST) && !mutant!(GivenUpFollows);
-        if is_written_off && partition.holds_damage() && !has_no_candidate(state, me) {
+        if is_written_off && partition.holds_damage() && state.leader.is_some() {
             // The metadata can arrive before the controller's response. If the replica followed with its corrupt log, it would rejoin the ISR.
             return self.on_written_off(cx, image, id);
         }
@@ -38,9 +38,10 @@ impl ReplicaManager {
         let leader = leader.filter(|leader| *leader != me || !self.awaits_manifest(image, id));
         // A follower without a directory assignment does not fetch, so nothing is committed on its account.
         // Nor does one that is written off, so its log has records only if it is the old one.
-        let (leads, followed) = (leader == Some(me), leader.filter(|_| is_assigned_to_dir(state, me) && !is_written_off));
+        let may_fetch = is_assigned_to_dir(state, me) && !is_written_off && !self.repaired.contains(&id);
+        let (leads, followed) = (leader == Some(me), leader.filter(|_| may_fetch));
         match &partition.role {
-            Role::Offline { loss: Loss::Given, .. } if has_no_candidate(state, me) => self.resume_written_off_log(cx, image, id),
+            Role::Offline { loss: Loss::Given, .. } if state.leader.is_none() => self.resume_written_off_log(cx, image, id),
             Role::Offline { loss: Loss::Given, .. } => self.replace_lost_replica(cx, image, id),
             Role::Opening | Role::Offline { loss: Loss::Log | Loss::Room | Loss::Directory, .. } => {}
             Role::Leader(leader) if leads && leader.epoch == state.leader_epoch => self.update_isr_from_metadata(cx, image, id, state),

@@ -6,8 +6,7 @@
 use super::{Operation, ReplicaManager};
 use crate::broker::context::{Context, StoreOutcome};
 use crate::collections::SortedMap;
-use crate::controller::{Image, image};
-use crate::id::BrokerId;
+use crate::controller::Image;
 use crate::log::Log;
 use crate::partition::PartitionId;
 use crate::store::op::{StoreOp, Stored};
@@ -66,7 +65,7 @@ impl ReplicaManager {
         }
         let Some(KeptLog { mut log, .. }) = self.written_off.0.remove(&id) else { return };
         probe!("a log that was written off goes back in use");
-        cx.warn(format!("{}: using the corrupt log again: no other replica is in the ISR or ELR", log.name()));
+        cx.warn(format!("{}: using the corrupt log again: the partition has no leader", log.name()));
         // The outcomes of its saves were ignored too.
         log.forget_snapshots();
         log.epochs_saved(false);
@@ -74,9 +73,4 @@ impl ReplicaManager {
         self.restart_move(cx, image, id);
         self.update_role(cx, image, id);
     }
-}
-
-/// Whether no other replica is known to have all committed records, and none leads.
-pub(super) fn has_no_candidate(state: &image::Partition, me: BrokerId) -> bool {
-    state.leader.is_none() && !state.is_held_by_others(me)
 }

@@ -5,7 +5,7 @@ use crate::broker::context::Context;
 use crate::collections::{SortedMap, SortedSet};
 use crate::id::{DirId, LogId, Offset, Uuid};
 use crate::log::aborted::index_path;
-use crate::log::{FoundDir, FoundLog, Log, replaced};
+use crate::log::{FoundDir, FoundLog, Log, repair, replaced};
 use crate::store::op::StoreOp;
 use crate::time::Timestamp;
 
@@ -17,6 +17,8 @@ pub(super) struct Folders {
     write_times: SortedMap<LogId, Vec<(Offset, Timestamp)>>,
     /// The recovered logs that have replaced segments.
     with_replaced: SortedSet<LogId>,
+    /// The recovered logs from which a repair has dropped records.
+    repaired: SortedSet<LogId>,
     /// Names that a new log cannot use yet, with the number of deletions and file updates that hold each.
     held: SortedMap<String, u32>,
     /// Logs that belong to no topic and were left in place.
@@ -25,9 +27,12 @@ pub(super) struct Folders {
 
 impl Folders {
     pub(super) fn recovered(dirs: &[FoundDir]) -> Self {
-        let has_replaced = |dir: &FoundDir, log: &FoundLog| dir.saved.contains_key(&replaced::path(&log.name, replaced::ALL));
-        let with_replaced = dirs.iter().flat_map(|dir| dir.logs.iter().filter(|log| has_replaced(dir, log))).map(|log| log.log);
-        Self { with_replaced: with_replaced.collect(), ..Self::default() }
+        let logs_with = |path: fn(&str) -> String| {
+            let logs = dirs.iter().flat_map(|dir| dir.logs.iter().filter(move |log| dir.saved.contains_key(&path(&log.name))));
+            logs.map(|log| log.log).collect()
+        };
+        let with_replaced = logs_with(|folder| replaced::path(folder, replaced::ALL));
+        Self { with_replaced, repaired: logs_with(repair::marker_path), ..Self::default() }
     }
 }
 
@@ -35,6 +40,11 @@ impl LogManager {
     /// Whether a recovered log had replaced segments at startup.
     pub(crate) fn has_replaced_segments(&self, log: LogId) -> bool {
         self.folders.with_replaced.contains(&log)
+    }
+
+    /// Whether a recovered log had the marker of a repair at startup.
+    pub(crate) fn was_repaired(&self, log: LogId) -> bool {
+        self.folders.repaired.contains(&log)
     }
 
     pub(crate) fn add_unclaimed(&mut self, dir: DirId, found: FoundLog) {

@@ -9,11 +9,13 @@ use crate::error::ErrorCode;
 use crate::id::{BrokerId, Offset, Uuid};
 use crate::log::Recovered;
 use crate::log::producers::SNAPSHOTS_LOST;
+use crate::log::repair::marker_path;
 use crate::probe::Mutation;
 use crate::protocol::Request;
 use crate::store::StoreFault;
 use crate::store::op::{StoreOp, Stored};
 use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsResponse, DirectoryResult, PartitionResult, TopicResult};
+use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
 use crate::wire::records::metadata::RegisterBrokerRecord;
 
 fn is_reopen(op: &StoreOp) -> bool {
@@ -73,6 +75,55 @@ fn a_written_off_log_goes_back_in_use_when_no_other_replica_is_left() {
     f.apply([partition(T0, &[ME, PEER], &[ME], 3)]);
     assert_eq!(f.replicas.leader(T0).map(|leader| leader.log.end()), Some(Offset(5)));
     assert!(f.replicas.is_corrupt(T0));
+}
+
+#[test]
+fn a_written_off_log_is_available_for_an_unclean_election_while_an_eligible_replica_is_down() {
+    let mut f = corrupt_follower();
+    answer_assignment(&mut f, ErrorCode::NONE);
+    f.apply([written_off(&[PEER], 1)]);
+    f.complete(|op| matches!(op, StoreOp::Sync { .. }), Ok(Stored::Synced { end: Offset(5) }));
+    let Record::Partition(mut record) = written_off(&[], 2) else { unreachable!() };
+    record.eligible_leader_replicas = Some(vec![PEER]);
+    f.apply([Record::Partition(record)]);
+    assert_eq!(answer_assignment(&mut f, ErrorCode::NONE), [directory::KEPT, dir_id(0)]);
+}
+
+/// A replica with the marker of a repair, in a partition that has no leader.
+fn repaired() -> Fixture {
+    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(ending_at(5)))], &[(&marker_path("t-0"), b"")])).running();
+    f.apply([topic("t"), partition(T0, &[ME, PEER], &[], 0)]);
+    assert!(f.replicas.log(T0).is_some() && f.op(removes_marker).is_none());
+    f
+}
+
+fn removes_marker(op: &StoreOp) -> bool {
+    matches!(op, StoreOp::Remove { name, .. } if *name == marker_path("t-0"))
+}
+
+#[test]
+fn a_repaired_log_is_replaced_if_another_replica_is_elected() {
+    let mut f = repaired();
+    f.apply([partition(T0, &[ME, PEER], &[PEER], 1)]);
+    assert!(f.replicas.log(T0).is_none());
+    let (probe, _) = f.calls().into_iter().rfind(|(_, request)| matches!(request, Request::ListOffsets(_))).unwrap();
+    let partitions = vec![ListOffsetsPartitionResponse { offset: Offset(0), ..Default::default() }];
+    let response =
+        ListOffsetsResponse { topics: vec![ListOffsetsTopicResponse { name: "t".to_owned(), partitions }], ..Default::default() };
+    f.replicas.on_response(&mut f.cx, &f.image, probe, Ok(response.into()));
+    assert!(f.op(removes_marker).is_none());
+    f.complete(|op| matches!(op, StoreOp::Restart { .. }), reopened(Recovered::empty()));
+    assert!(f.op(removes_marker).is_some());
+    assert_eq!(f.replicas.follower(T0).map(|it| (it.leader, it.log.end())), Some((Some(PEER), Offset::ZERO)));
+}
+
+#[test]
+fn a_repaired_log_that_has_led_follows_like_any_other() {
+    let mut f = repaired();
+    f.apply([partition(T0, &[ME, PEER], &[ME], 1)]);
+    assert!(f.replicas.leader(T0).is_some() && f.op(removes_marker).is_some());
+    f.apply([partition(T0, &[ME, PEER], &[PEER], 2)]);
+    assert_eq!(f.replicas.follower(T0).map(|it| (it.leader, it.log.end())), Some((Some(PEER), Offset(5))));
 }
 
 #[test]
