@@ -60,13 +60,6 @@ pub(crate) struct Partition {
     pub log: log::Log,
 }
 
-impl Partition {
-    pub(crate) fn on_moved(&mut self) {
-        self.was_moved = true;
-        self.deferred.clear();
-    }
-}
-
 impl Model {
     pub(crate) fn owns(&self, name: &str) -> bool {
         name.starts_with(&self.prefix)

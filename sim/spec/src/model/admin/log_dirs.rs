@@ -107,9 +107,9 @@ impl Rule for AlterReplicaLogDirsRequest {
 fn move_replica(model: &mut Model, broker: BrokerId, key: TopicPartition, dir: &str) -> Checked {
     let is_cordoned = model.admin.log_dirs.get(&broker).and_then(|dirs| dirs.get(dir)).ok_or(ErrorCode::LOG_DIR_NOT_FOUND)?;
     check(!is_cordoned, ErrorCode::INVALID_REPLICA_ASSIGNMENT)?;
-    let partition = model.partition_mut(&key.0, key.1).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+    let partition = model.partition(&key.0, key.1).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     check(partition.replicas.contains(&broker), ErrorCode::REPLICA_NOT_AVAILABLE)?;
-    partition.on_moved();
+    model.on_moved(&key.0, key.1);
     model.admin.replica_dirs.entry(key).or_default().insert(broker, dir.into());
     Ok(())
 }

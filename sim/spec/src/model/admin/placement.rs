@@ -179,7 +179,7 @@ impl Rule for AlterPartitionReassignmentsRequest {
             check(self.allow_replication_factor_change || replicas.len() == current.len(), ErrorCode::INVALID_REPLICATION_FACTOR)?;
             if replicas != *current {
                 if !without(&replicas, current).is_empty() {
-                    model.partition_mut(topic, key.1).expect("the partition exists").on_moved();
+                    model.on_moved(topic, key.1);
                 }
                 model.admin.replica_dirs.entry(key.clone()).or_default().retain(|id, _| replicas.contains(id));
                 model.admin.pending.insert(key, Change::Reassigned(replicas));

@@ -167,9 +167,22 @@ impl Model {
         self.append(topic, index, Entry { is_time_known: false, ..entry });
     }
 
-    fn append(&mut self, topic: &str, index: PartitionIndex, mut entry: Entry) {
+    fn has_small_segments(&self, topic: &str) -> bool {
         let large = [("segment.ms", 24 * 3_600_000), ("segment.bytes", 1 << 20), ("segment.index.bytes", 1 << 20)];
-        let may_roll = large.iter().any(|(key, large)| self.topic_limit(topic, key) < *large);
+        large.iter().any(|(key, large)| self.topic_limit(topic, key) < *large)
+    }
+
+    /// A copy in another directory or on another broker appends all batches again, and rolls its segments by the current configuration.
+    pub(crate) fn on_moved(&mut self, topic: &str, index: PartitionIndex) {
+        let may_roll = self.has_small_segments(topic);
+        let partition = self.partition_mut(topic, index).expect("the partition exists");
+        partition.was_moved = true;
+        partition.deferred.clear();
+        partition.log.entries.iter_mut().filter(|_| may_roll).for_each(|entry| Rc::make_mut(entry).may_roll = true);
+    }
+
+    fn append(&mut self, topic: &str, index: PartitionIndex, mut entry: Entry) {
+        let may_roll = self.has_small_segments(topic);
         let Some(Partition { log, leader_epoch, .. }) = self.partition_mut(topic, index) else { return };
         entry.may_roll = may_roll || log.entries.last().is_some_and(|it| it.may_roll);
         (entry.header.base_offset, entry.header.leader_epoch) = (log.end(), *leader_epoch);
