@@ -410,8 +410,9 @@ impl ReaderActor {
                     position.next
                 ));
             }
+            // A follower that reports no start may still have records that its leader has deleted.
             if let Some(first) = records.first()
-                && offset_of(first) < start
+                && offset_of(first) < answer.log_start_offset.0
             {
                 self.violation(format!(
                     "{}: a fetch returned offset {}, below its log start offset {start}",
