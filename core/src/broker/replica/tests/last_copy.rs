@@ -47,6 +47,11 @@ fn answer_assignment(f: &mut Fixture, error: ErrorCode) -> Vec<Uuid> {
     dirs
 }
 
+fn fence_peer(f: &mut Fixture) {
+    let Record::RegisterBroker(peer) = registration(PEER, Uuid::ZERO) else { unreachable!() };
+    f.image.replay(&Record::RegisterBroker(RegisterBrokerRecord { fenced: true, ..peer })).unwrap();
+}
+
 /// A follower that has found its log corrupt, and has reported that.
 fn corrupt_follower() -> Fixture {
     let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(ending_at(5)))], &[])).running();
@@ -85,6 +90,7 @@ fn a_written_off_log_is_available_for_an_unclean_election_while_an_eligible_repl
     f.complete(|op| matches!(op, StoreOp::Sync { .. }), Ok(Stored::Synced { end: Offset(5) }));
     let Record::Partition(mut record) = written_off(&[], 2) else { unreachable!() };
     record.eligible_leader_replicas = Some(vec![PEER]);
+    fence_peer(&mut f);
     f.apply([Record::Partition(record)]);
     assert_eq!(answer_assignment(&mut f, ErrorCode::NONE), [directory::KEPT, dir_id(0)]);
 }
@@ -168,8 +174,7 @@ fn a_leader_without_producer_snapshots_neither_waits_for_a_dead_replica_nor_yiel
     let Record::Partition(mut record) = partition(T0, &[ME, PEER, CONTROLLER], &[ME], 0) else { unreachable!() };
     record.eligible_leader_replicas = Some(vec![PEER]);
     f.apply([topic("t"), topic_config("t", "unclean.leader.election.enable", "true"), Record::Partition(record)]);
-    let Record::RegisterBroker(peer) = registration(PEER, Uuid::ZERO) else { unreachable!() };
-    f.image.replay(&Record::RegisterBroker(RegisterBrokerRecord { fenced: true, ..peer })).unwrap();
+    fence_peer(&mut f);
     assert_eq!(answer_assignment(&mut f, ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE), [directory::LOST, directory::KEPT]);
     f.complete(is_reopen, reopened(ending_at(5)));
     assert!(f.replicas.leader(T0).is_some());
