@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import tempfile
+import time
 import zlib
 from collections.abc import Iterable
 from pathlib import Path
@@ -15,6 +16,7 @@ from .results import Figures
 
 MIB = 1 << 20
 BLOCK = os.urandom(MIB)
+STALL_SECONDS, CALM_SECONDS, CALM_LIMIT_SECONDS = 0.02, 4, 30
 
 
 def touch_memory(folder: Path, size: int) -> None:
@@ -26,6 +28,19 @@ def touch_memory(folder: Path, size: int) -> None:
     with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
         for _ in range(size // MIB):
             file.write(BLOCK)
+
+
+def wait_until_calm(folder: Path) -> None:
+    """Waits until small syncs have not stalled for some seconds. A virtual disk goes on stalling after the guest's discards have completed."""
+    began = stalled = now = time.monotonic()
+    with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+        while now - stalled < CALM_SECONDS and now - began < CALM_LIMIT_SECONDS:
+            time.sleep(0.005)
+            start = time.monotonic()
+            os.pwrite(file.fileno(), BLOCK[:4096], 0)
+            os.fdatasync(file.fileno())
+            if (now := time.monotonic()) - start > STALL_SECONDS:
+                stalled = now
 
 
 def floor(folder: Path, *arguments: object) -> Figures:

@@ -5,6 +5,7 @@ import shutil
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 
 from harness import TOPIC_RESOURCE, CheckError, accepted, require, retry
 
@@ -29,6 +30,7 @@ def during(peer: Peer, interference: Callable[[], float | None]) -> Figures:
     An interference that starts after a delay returns its start time.
     """
     peer.settle()
+    disk.wait_until_calm(Path(peer.folder))
     with peer.topic("tail") as topic, client.tailing(peer, topic, RATE, WARMUP_SECONDS + 2 * LIMIT_SECONDS, LINGER_0) as tail:
         tail.start()
         time.sleep(WARMUP_SECONDS)
