@@ -412,7 +412,8 @@ impl ReaderActor {
             }
             // A follower that reports no start may still have records that its leader has deleted.
             if let Some(first) = records.first()
-                && offset_of(first) < answer.log_start_offset.0
+                && offset_of(first) < start
+                && !(is_unknown && is_behind)
             {
                 self.violation(format!(
                     "{}: a fetch returned offset {}, below its log start offset {start}",
