@@ -67,12 +67,8 @@ fn assign(draft: &mut Draft<'_>, teller: &Teller, dir: Uuid, id: PartitionId) ->
     if dir == directory::LOST || dir == directory::UNOPENED {
         // The broker gives up what it holds there: whoever holds everything too must be left, and able to lead.
         let may_lead = |other: &BrokerId| *other != broker && draft.broker(*other).is_some_and(|b| b.may_lead(partition.directory(*other)));
-        // It reports its old log again once there is no leader.
-        let is_written_off =
-            |other: &BrokerId| *other != broker && partition.directory(*other) == Some(directory::LOST) && draft.image().is_active(*other);
         let leads_nothing = dir == directory::UNOPENED && partition.leader == Some(broker);
-        let any_will_do =
-            election == Election::Unclean && leads_nothing && partition.replicas.iter().any(|it| may_lead(it) || is_written_off(it));
+        let any_will_do = election == Election::Unclean && leads_nothing && partition.replicas.iter().any(may_lead);
         if !partition.can_spare(broker, draft.image().brokers()) && !any_will_do {
             return Err(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE);
         }

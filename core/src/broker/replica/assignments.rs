@@ -88,6 +88,7 @@ impl ReplicaManager {
             {
                 Some(directory::LOST)
             }
+            Role::Follower(_) if self.is_repair_superseded(cx, image, id) => Some(directory::LOST),
             Role::Opening | Role::Offline { loss: Loss::Room | Loss::Given, .. } => None,
             Role::Offline { loss: Loss::Log, .. } => is_dispensable.then_some(directory::LOST),
             // The replica has no usable log, but no failed directory tells the controller so, and it could be elected. It is never reported to be in

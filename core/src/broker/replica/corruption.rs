@@ -91,6 +91,11 @@ impl ReplicaManager {
         let why = match (&partition.role, partition.damage) {
             (Role::Offline { why, loss: Loss::Log }, _) => why.clone(),
             (Role::Leader(_) | Role::Follower(_), Some(Damage { at, .. })) => format!("it is corrupt at offset {at}"),
+            (Role::Leader(_) | Role::Follower(_), None) if self.repaired.contains(&id) => {
+                let why = "a repair dropped records that its leader may have";
+                cx.warn(format!("{} will be re-replicated: {why}", partition.folder()));
+                why.to_owned()
+            }
             // A log that is being truncated is reported again when it is online.
             (Role::Opening | Role::Leader(_) | Role::Follower(_) | Role::Offline { .. }, _) => return,
         };

@@ -1,7 +1,7 @@
 //! A log from which `klamm repair` has dropped records ends where a complete one does, so a leader would take it for in sync.
 //!
-//! It therefore follows no leader. If it is elected, its loss is the partition's. If another replica is, it is replaced like a corrupt one
-//! (`corruption.rs`), since that replica may have the dropped records.
+//! It therefore follows no leader. If it is elected, its loss is the partition's. If another replica is, that one may have the dropped records, and
+//! this one is reported as lost and replaced like a corrupt one (`corruption.rs`).
 
 use super::{ReplicaManager, Timer, is_metadata_current};
 use crate::broker::context::Context;
@@ -15,21 +15,21 @@ use std::time::Duration;
 const RETRY: Duration = Duration::from_millis(200);
 
 impl ReplicaManager {
-    /// Must be followed by a role update.
-    pub(super) fn resolve_repair(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
-        let Some(state) = self.repaired.contains(&id).then(|| self.log(id).and(image.partition(id))).flatten() else { return };
-        if !is_metadata_current(cx, image) {
-            return self.timers.reset(cx, RETRY, Timer::ResolveRepair(id));
+    /// Whether this is a repaired log, and another replica has been elected.
+    pub(super) fn is_repair_superseded(&self, cx: &Context, image: &Image, id: PartitionId) -> bool {
+        self.repaired.contains(&id)
+            && is_metadata_current(cx, image)
+            && image.partition(id).is_some_and(|state| state.leader.is_some_and(|leader| leader != cx.me()))
+    }
+
+    pub(super) fn accept_repair_if_leader(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
+        if !self.repaired.contains(&id) || self.log(id).is_none() {
+            return;
         }
-        // A start after a repair is unclean, so an eligible replica has been elected since.
-        if state.isr.contains(&cx.me()) || state.elr.contains(&cx.me()) {
+        if !is_metadata_current(cx, image) {
+            self.timers.reset(cx, RETRY, Timer::ResolveRepair(id));
+        } else if image.partition(id).is_some_and(|state| state.leader == Some(cx.me())) {
             self.remove_repair_marker(cx, id);
-        } else if let Some(leader) = state.leader {
-            let why = format!("a repair dropped records that its leader, broker {leader}, may have");
-            cx.warn(format!("{} will be re-replicated: {why}", self.table[&id].folder()));
-            if let Some(log) = self.write_off(id, why) {
-                self.keep_written_off_log(cx, id, log);
-            }
         }
     }
 

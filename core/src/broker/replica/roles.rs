@@ -20,10 +20,11 @@ impl ReplicaManager {
     pub(super) fn update_role(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
         self.clear_risk_if_in_sync(cx, image, id);
         self.open_without_snapshots_if_last(cx, image, id);
-        self.resolve_repair(cx, image, id);
+        self.accept_repair_if_leader(cx, image, id);
         let (Some(state), Some(partition), me) = (image.partition(id), self.get(id), cx.me()) else { return };
         let is_written_off = state.directory(me) == Some(directory::LOST) && !mutant!(GivenUpFollows);
-        if is_written_off && partition.holds_damage() && state.leader.is_some() {
+        let is_unusable = partition.holds_damage() || (partition.open_log().is_some() && self.is_repair_superseded(cx, image, id));
+        if is_written_off && is_unusable && state.leader.is_some() {
             // The metadata can arrive before the controller's response. If the replica followed with its corrupt log, it would rejoin the ISR.
             return self.on_written_off(cx, image, id);
         }

@@ -395,16 +395,6 @@ fn an_unclean_election_replaces_only_a_last_copy_that_does_not_open() {
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
 }
 
-#[test]
-fn an_unclean_election_replaces_an_unopened_leader_with_a_written_off_replica() {
-    let mut c = Cluster::of(2);
-    let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")]);
-    assert_eq!(told(&mut c, 2, t, directory::LOST), E::NONE);
-    assert_eq!(told(&mut c, 1, t, directory::UNOPENED), E::NONE);
-    assert_eq!(told(&mut c, 2, t, dir(2)), E::NONE);
-    assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
-}
-
 /// Seed 400837: a broker died before it had emptied what it gave up. Its next life fetched with that log, told where it lies, found the damage anew, and
 /// emptied it by metadata in which it was still given up.
 #[test]

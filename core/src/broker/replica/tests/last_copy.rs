@@ -111,6 +111,8 @@ fn removes_marker(op: &StoreOp) -> bool {
 fn a_repaired_log_is_replaced_if_another_replica_is_elected() {
     let mut f = repaired();
     f.apply([partition(T0, &[ME, PEER], &[PEER], 1)]);
+    assert_eq!(f.replicas.follower(T0).map(|it| it.leader), Some(None));
+    assert_eq!(answer_assignment(&mut f, ErrorCode::NONE), [directory::LOST, directory::KEPT]);
     assert!(f.replicas.log(T0).is_none());
     let (probe, _) = f.calls().into_iter().rfind(|(_, request)| matches!(request, Request::ListOffsets(_))).unwrap();
     let partitions = vec![ListOffsetsPartitionResponse { offset: Offset(0), ..Default::default() }];
