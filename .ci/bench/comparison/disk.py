@@ -31,7 +31,7 @@ def touch_memory(folder: Path, size: int) -> None:
 
 
 def wait_until_calm(folder: Path) -> None:
-    """Waits until small syncs have not stalled for some seconds. A virtual disk goes on stalling after the guest's discards have completed."""
+    """Waits until small syncs have not stalled for some seconds. A virtual disk still stalls after discards have completed."""
     began = stalled = now = time.monotonic()
     with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
         while now - stalled < CALM_SECONDS and now - began < CALM_LIMIT_SECONDS:
