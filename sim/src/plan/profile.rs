@@ -251,10 +251,10 @@ mod tests {
     #[test]
     fn a_profile_takes_seeds_that_have_more_of_its_matter_and_none_twice() {
         for profile in Profile::value_variants().iter().filter(|profile| **profile != Profile::General) {
-            let taken: Vec<u64> = (0..10).map(|number| profile.seed(number, 3)).collect();
+            let taken: Vec<u64> = (0..20).map(|number| profile.seed(number, 3)).collect();
             assert!(taken.windows(2).all(|pair| pair[0] < pair[1]), "{profile:?}: {taken:?}");
             let weight = |seeds: &[u64]| -> usize { seeds.iter().map(|seed| profile.weight(&Plan::general(*seed).on(3))).sum() };
-            let usual: Vec<u64> = (0..10).collect();
+            let usual: Vec<u64> = (0..20).collect();
             assert!(weight(&taken) > 2 * weight(&usual), "{profile:?}: {} and {}", weight(&taken), weight(&usual));
         }
     }
