@@ -13,7 +13,7 @@ use crate::store::segment::layout::{Layout, if_found};
 use crate::store::segment::segments::Segments;
 use crate::store::segment::window::Unreadable;
 use crate::sys::fs::AnyFile;
-use klamm_core::id::Offset;
+use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::op::{Outcome, Stored};
 use klamm_core::store::{FoundTime, Located, Region, StoreFault};
@@ -99,11 +99,14 @@ fn is_deleted(table: &LogTable, log: &Log, offset: Offset) -> bool {
 
 async fn read_once(log: &Log, query: Query) -> Result<Stored, Failed> {
     match query {
-        Query::Locate { from, until, max_bytes } => Ok(Stored::Located(locate(log, from, until, max_bytes).await?)),
-        Query::Load { from, until, max_bytes } => match locate(log, from, until, max_bytes).await? {
-            Some(located) => Ok(Stored::Loaded(load_region(log, &located).await?)),
-            None => Ok(Stored::Loaded(Vec::new())),
-        },
+        Query::Locate { from, until, max_bytes } => Ok(Stored::Located(locate(log, from, until, max_bytes, |_| {}).await?)),
+        Query::Load { from, until, max_bytes } => {
+            let mut verified = Vec::new();
+            match locate(log, from, until, max_bytes, |header| verified.push((header.base_offset, header.leader_epoch))).await? {
+                Some(located) => Ok(Stored::Loaded(load_region(log, &located, &verified).await?)),
+                None => Ok(Stored::Loaded(Vec::new())),
+            }
+        }
         Query::FindTime { time, from, until } => Ok(Stored::Found(find_time(log, time, from, until).await?)),
     }
 }
@@ -135,7 +138,14 @@ fn view_of(log: &Log, segments: &Segments, offset: Offset) -> Option<View> {
     Some(View { segment, version, span: segments.span(&segment, end), active })
 }
 
-async fn locate(log: &Log, from: Offset, until: Offset, max_bytes: u32) -> Result<Option<Located>, Failed> {
+/// `visit` gets the verified header of each batch in the region.
+async fn locate(
+    log: &Log,
+    from: Offset,
+    until: Offset,
+    max_bytes: u32,
+    visit: impl FnMut(&BatchHeader),
+) -> Result<Option<Located>, Failed> {
     let mut want = from;
     loop {
         let view = {
@@ -163,7 +173,7 @@ async fn locate(log: &Log, from: Offset, until: Offset, max_bytes: u32) -> Resul
             return Ok(None);
         }
         let position = cursor.position();
-        let next = extend(log, &mut cursor, &view, header, until, max_bytes).await.map_err(failed)?;
+        let next = extend(log, &mut cursor, &view, header, until, max_bytes, visit).await.map_err(failed)?;
         let len = u32::try_from(cursor.position() - position).expect("bounded by u32, or by one batch");
         let region = Region { log: log.id, segment: view.segment.base, version: view.version, position, len };
         return Ok(Some(Located { region, first: header.base_offset, next }));
@@ -226,6 +236,7 @@ async fn extend(
     mut header: BatchHeader,
     until: Offset,
     max_bytes: u32,
+    mut visit: impl FnMut(&BatchHeader),
 ) -> Result<Offset, Unreadable> {
     let start = cursor.position();
     let limit = (start + u64::from(max_bytes)).min(view.segment.bytes);
@@ -235,6 +246,7 @@ async fn extend(
         log.permits().pacer().warm(file, start, len).await.map_err(Unreadable::Io)?;
     }
     loop {
+        visit(&header);
         cursor.skip(&header);
         cursor.window().set_chunk(if header.bytes as usize >= WALK_BYTES { HEADER_BYTES } else { REGION_BYTES.min(len) });
         header = match cursor.peek().await {
@@ -255,7 +267,8 @@ fn in_tail<T>(log: &Log, view: &View, ask: impl FnOnce(&Tail) -> Option<T>) -> O
     (segments.active().base == view.segment.base).then(|| ask(segments.tail()))?
 }
 
-async fn load_region(log: &Log, located: &Located) -> Result<Vec<Batch>, Failed> {
+/// Reads the region again, so the fields that no checksum covers are compared with those that were `verified` when it was located.
+async fn load_region(log: &Log, located: &Located, verified: &[(Offset, LeaderEpoch)]) -> Result<Vec<Batch>, Failed> {
     let at = located.first;
     let io = |error| Failed::Unreadable { at, why: Unreadable::Io(error) };
     let file = log.cx.files.resolve(&located.region).await.map_err(io)?;
@@ -267,6 +280,13 @@ async fn load_region(log: &Log, located: &Located) -> Result<Vec<Batch>, Failed>
     let read: u64 = batches.iter().map(|batch| u64::from(batch.header().bytes)).sum();
     if read != u64::from(located.region.len) {
         return Err(Failed::Unreadable { at, why: Unreadable::Cut });
+    }
+    for (header, &(at, epoch)) in batches.iter().map(Batch::header).zip(verified) {
+        if header.base_offset != at {
+            return Err(Failed::Unreadable { at, why: Unreadable::Astray { base: header.base_offset, after: at } });
+        } else if header.leader_epoch != epoch {
+            return Err(Failed::Unreadable { at, why: Unreadable::Epoch(header.leader_epoch) });
+        }
     }
     Ok(batches)
 }
