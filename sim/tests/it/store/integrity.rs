@@ -185,6 +185,30 @@ fn a_flipped_leader_epoch_is_reported() {
 }
 
 #[test]
+fn a_base_offset_or_leader_epoch_that_flips_during_a_load_is_not_returned() {
+    let all = batches(SPARSE);
+    let size = all[0].header().bytes as usize;
+    for at in [7, 15] {
+        let mut reports = 0;
+        for completions in 0.. {
+            let mut node = Node::filled(SPARSE, Stop::Never);
+            let store = node.store.as_mut().expect("it runs");
+            store.submit(Ticket(1), StoreOp::Load { log: LOG, from: Offset(0), until: Offset(SPARSE[5]), max_bytes: 1 << 20 });
+            if node.slow.run(store.done(), completions).is_some() {
+                break;
+            }
+            node.disk.edit(&path(0, "log"), |bytes| bytes[3 * size + at] ^= 1);
+            match node.slow.block_on(store.done()).1 {
+                Ok(Stored::Loaded(read)) => assert!(all.starts_with(&read), "byte {at}, after {completions} disk operations"),
+                Err(StoreFault::Damaged { .. }) => reports += 1,
+                other => panic!("byte {at}, after {completions} disk operations: {other:?}"),
+            }
+        }
+        assert!(reports > 0, "byte {at} never flipped after its header was verified");
+    }
+}
+
+#[test]
 fn a_flipped_length_magic_or_timestamp_is_reported() {
     assert_header_flips_are_reported(SPARSE, &[(11, 1), (16, 1), (41, 4)]);
 }
