@@ -7,9 +7,16 @@ use crate::partition::{METADATA_TOPIC, PartitionId};
 use crate::wire::api::vote::{PartitionData, TopicData, VoteRequest};
 
 /// The partitions in one request, which keeps it within the limits of a Vote.
-pub(super) const REPORTS_MAX: usize = 400;
+const REPORTS_MAX: usize = 400;
 
-pub(super) fn encode(cluster: &str, image: &Image, reports: &[LogEnd]) -> VoteRequest {
+/// Repaired logs have requests of their own, in which `VoterId` is set.
+pub(super) fn encode(cluster: &str, image: &Image, reports: impl Iterator<Item = LogEnd>) -> Vec<VoteRequest> {
+    let (repaired, others): (Vec<_>, Vec<_>) = reports.partition(|end| end.is_repaired);
+    let repaired = repaired.chunks(REPORTS_MAX).map(|ends| VoteRequest { voter_id: ends[0].broker, ..request(cluster, image, ends) });
+    others.chunks(REPORTS_MAX).map(|ends| request(cluster, image, ends)).chain(repaired).collect()
+}
+
+fn request(cluster: &str, image: &Image, reports: &[LogEnd]) -> VoteRequest {
     let partition = |end: &LogEnd| PartitionData {
         partition_index: end.partition.index,
         replica_epoch: end.leader_epoch,
@@ -45,6 +52,32 @@ pub(super) fn decode(request: &VoteRequest) -> Vec<LogEnd> {
         leader_epoch: it.replica_epoch,
         last_epoch: it.last_offset_epoch,
         offset: it.last_offset,
+        is_repaired: request.voter_id == it.replica_id,
     };
     request.topics.iter().flat_map(|topic| &topic.partitions).map(report).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::fixture::{Fixture, ME, T0};
+    use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
+
+    #[test]
+    fn only_the_repaired_logs_are_decoded_as_repaired() {
+        let f = Fixture::hosting(&[ME], &[ME]);
+        let report = |index| LogEnd {
+            partition: PartitionId { index, ..T0 },
+            broker: BrokerId(0),
+            incarnation: Uuid::ZERO,
+            leader_epoch: LeaderEpoch(1),
+            last_epoch: LeaderEpoch(0),
+            offset: Offset(5),
+            is_repaired: index == 1,
+        };
+        let requests = encode("cluster", &f.image, (0..3).map(report));
+        assert!(requests.iter().all(|request| is_report(&f.image, request)));
+        let decoded: Vec<_> = requests.iter().flat_map(decode).map(|end| (end.partition.index, end.is_repaired)).collect();
+        assert_eq!(decoded, [(0, false), (2, false), (1, true)]);
+    }
 }

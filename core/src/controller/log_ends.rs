@@ -2,7 +2,7 @@
 //!
 //! A replica that restarts uncleanly moves from the ISR or ELR to the last known ELR. If one of its members has lost nothing, the longest log has
 //! every committed record. So the election waits until all of them have reported where their logs end. It can do without one whose log is
-//! unreadable, if `min.insync.replicas` others have reported.
+//! unreadable, if `min.insync.replicas` others have reported. A log from which a repair has dropped records yields to any other member.
 
 use super::draft::Draft;
 use super::image::{Image, Partition};
@@ -24,6 +24,8 @@ pub(crate) struct LogEnd {
     pub(crate) last_epoch: LeaderEpoch,
     /// `Offset::UNKNOWN` if the log is offline.
     pub(crate) offset: Offset,
+    /// `klamm repair` has dropped records before its end.
+    pub(crate) is_repaired: bool,
 }
 
 impl LogEnd {
@@ -73,7 +75,12 @@ impl LogEnds {
         let (image, state) = (draft.image(), draft.partition(id).filter(|state| state.leader.is_none())?);
         // A log without an epoch is empty, and everything below its end was committed and deleted.
         let deleted = self.candidates(image, id).filter(|end| end.last_epoch.0 < 0).map(|end| end.offset).max();
-        let rank = |end: &LogEnd| (Some(end.offset) >= deleted, end.last_epoch, end.offset, state.last_known_elr.contains(&end.broker));
+        let (reaches_start, is_member) =
+            (|end: &LogEnd| Some(end.offset) >= deleted, |end: &LogEnd| state.last_known_elr.contains(&end.broker));
+        let may_be_complete = self.candidates(image, id).any(|end| is_member(&end) && !end.is_repaired);
+        let rank = |end: &LogEnd| {
+            (reaches_start(end), !(end.is_repaired && may_be_complete), end.last_epoch, end.offset, !end.is_repaired, is_member(end))
+        };
         // The last of equal logs wins, which should be the preferred replica.
         let longest = self.candidates(image, id).rev().max_by_key(rank)?;
         draft.elect_uncleanly(id, longest.broker).then_some(longest)

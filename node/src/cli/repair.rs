@@ -89,7 +89,7 @@ impl Repair {
         }
         let has_peers =
             !founding::is_alone(config) || config.given.get("controller.quorum.voters").is_some_and(|voters| voters.contains(','));
-        for (path, _, dir) in dirs.iter().filter(|_| !self.apply.is_empty() && has_peers) {
+        for (path, _, dir) in dirs.iter().filter(|_| !self.apply.is_empty()) {
             dir.forget_broker_epoch().await.map_err(|error| vec![format!("cannot write to {}: {error}", path.display())])?;
         }
         let (mut checked, mut problems, node) = (

@@ -64,6 +64,7 @@ fn a_flipped_byte_costs_one_batch_and_only_after_an_explicit_repair() {
 
     site.run(site.command("repair").args(["--apply", "orders-0"])).unwrap();
     assert_eq!(read(site.path(&format!("{SEGMENT}.1.corrupt"))).unwrap(), corrupt);
+    assert!(!site.path("data/broker-epoch").exists(), "the only controller may have other brokers, so its start must be unclean too");
     let mut node = site.serve();
     let consumed = client.run(Command::new(KLAMM).args(["consume", "-b", &node.address(), "--from-beginning", "-e", "orders"]));
     assert_eq!(consumed.unwrap(), "first\nthird\n");

@@ -4,7 +4,7 @@ use super::{Call, Lifecycle, Timer};
 use crate::broker::config::period;
 use crate::broker::context::{Context, Phase};
 use crate::broker::io::Lane;
-use crate::broker::log_ends::{self, REPORTS_MAX};
+use crate::broker::log_ends;
 use crate::broker::replica::ReplicaManager;
 use crate::controller::{Image, LogEnd};
 use crate::id::{LeaderEpoch, Offset};
@@ -46,10 +46,10 @@ impl Lifecycle {
                 leader_epoch: image.partition(partition.id)?.leader_epoch,
                 last_epoch: last_epoch.unwrap_or(LeaderEpoch(-1)),
                 offset,
+                is_repaired: replicas.is_repaired(partition.id),
             })
         };
-        for reports in local.iter().filter_map(report).collect::<Vec<_>>().chunks(REPORTS_MAX) {
-            let request = log_ends::encode(&cx.config().cluster, image, reports);
+        for request in log_ends::encode(&cx.config().cluster, image, local.iter().filter_map(report)) {
             self.calls.send_to_controller(cx, Lane::Control, request, Call::ReportLogEnds);
         }
     }

@@ -337,8 +337,8 @@ impl ReplicaManager {
         if cx.phase() == Phase::Stopping || future.written() < future.end() || (self.is_compacting(id) && !mutant!(MoveWhileCompacting)) {
             return;
         }
-        // The switch would delete the replaced segments with the current log.
-        if self.replacements.contains(id) {
+        // The switch would delete the replaced segments, or the marker of a repair, with the current log.
+        if self.replacements.contains(id) || self.is_repaired(id) {
             return self.pause_moves(cx);
         }
         if future.end() < attempt.catch_up.goal.min(current.written()) {

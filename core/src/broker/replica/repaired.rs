@@ -15,6 +15,10 @@ use std::time::Duration;
 const RETRY: Duration = Duration::from_millis(200);
 
 impl ReplicaManager {
+    pub(crate) fn is_repaired(&self, id: PartitionId) -> bool {
+        self.repaired.contains(&id)
+    }
+
     /// Whether this is a repaired log, and another replica has been elected.
     pub(super) fn is_repair_superseded(&self, cx: &Context, image: &Image, id: PartitionId) -> bool {
         self.repaired.contains(&id)

@@ -32,7 +32,15 @@ fn after_a_crash() -> (Cluster, PartitionId, LogEnds) {
 
 fn log_end(c: &Cluster, partition: PartitionId, (broker, last_epoch, offset): (i32, i32, i64)) -> LogEnd {
     let (incarnation, leader_epoch) = (c.broker(broker).incarnation, c.partition(partition).leader_epoch);
-    LogEnd { partition, broker: BrokerId(broker), incarnation, leader_epoch, last_epoch: LeaderEpoch(last_epoch), offset: Offset(offset) }
+    LogEnd {
+        partition,
+        broker: BrokerId(broker),
+        incarnation,
+        leader_epoch,
+        last_epoch: LeaderEpoch(last_epoch),
+        offset: Offset(offset),
+        is_repaired: false,
+    }
 }
 
 /// Returns the leader afterwards.
@@ -57,6 +65,19 @@ fn the_longest_log_is_elected_once_all_have_reported() {
         let (mut c, t, mut ends) = after_a_crash();
         assert_eq!(report_all(&mut c, t, &mut ends, &logs), [None, None, Some(leader)], "{logs:?}");
         assert!(c.partition(t).is_recovering);
+    }
+}
+
+#[test]
+fn a_repaired_log_is_elected_only_if_all_others_are_repaired_too() {
+    for (logs, leader) in
+        [([(9, true), (9, false), (7, false)], 2), ([(9, true), (7, false), (8, false)], 3), ([(8, true), (9, true), (7, true)], 2)]
+    {
+        let (mut c, t, mut ends) = after_a_crash();
+        for (broker, (offset, is_repaired)) in (1..).zip(logs) {
+            let end = LogEnd { is_repaired, ..log_end(&c, t, (broker, 0, offset)) };
+            assert_eq!(report(&mut c, &mut ends, end), (broker == 3).then_some(leader), "{logs:?}");
+        }
     }
 }
 

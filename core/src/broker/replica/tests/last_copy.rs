@@ -1,12 +1,12 @@
 //! A replica that may have the last good copy of its records or producers.
 
 use crate::broker::fixture::{
-    BROKER_EPOCH, CONTROLLER, Fixture, ME, PEER, T0, batch, catches, config, corrupt_at, dir_id, found_log, partition, recovered,
-    registration, reopened, topic, topic_config,
+    BROKER_EPOCH, CONTROLLER, Fixture, ME, PEER, T0, batch, catches, config, config_with_dirs, corrupt_at, dir_id, found_log, partition,
+    recovered, registration, reopened, topic, topic_config,
 };
 use crate::controller::{Record, directory};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, Offset, Uuid};
+use crate::id::{BrokerId, DirId, Offset, Uuid};
 use crate::log::Recovered;
 use crate::log::producers::SNAPSHOTS_LOST;
 use crate::log::repair::marker_path;
@@ -97,7 +97,8 @@ fn a_written_off_log_is_available_for_an_unclean_election_while_an_eligible_repl
 
 /// A replica with the marker of a repair, in a partition that has no leader.
 fn repaired() -> Fixture {
-    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(ending_at(5)))], &[(&marker_path("t-0"), b"")])).running();
+    let found = recovered(vec![found_log("t-0", Ok(ending_at(5)))], &[(&marker_path("t-0"), b"")]);
+    let mut f = Fixture::new(config_with_dirs(2, &[]), found).running();
     f.apply([topic("t"), partition(T0, &[ME, PEER], &[], 0)]);
     assert!(f.replicas.log(T0).is_some() && f.op(removes_marker).is_none());
     f
@@ -123,6 +124,19 @@ fn a_repaired_log_is_replaced_if_another_replica_is_elected() {
     f.complete(|op| matches!(op, StoreOp::Restart { .. }), reopened(Recovered::empty()));
     assert!(f.op(removes_marker).is_some());
     assert_eq!(f.replicas.follower(T0).map(|it| (it.leader, it.log.end())), Some((Some(PEER), Offset::ZERO)));
+}
+
+#[test]
+fn a_move_of_a_repaired_log_waits_for_the_election() {
+    let mut f = repaired();
+    f.replicas.move_replica(&mut f.cx, &f.image, "t", T0.index, DirId(1)).unwrap();
+    let is_copying = |f: &mut Fixture| f.op(|op| matches!(op, StoreOp::Load { .. })).is_some();
+    while f.flush_one() {
+        assert!(!is_copying(&mut f));
+    }
+    f.apply([partition(T0, &[ME, PEER], &[ME], 1)]);
+    f.replicas.resume_moves(&mut f.cx, &f.image);
+    assert!(is_copying(&mut f));
 }
 
 #[test]
