@@ -603,6 +603,8 @@ mutants! {
     ObserverGetsNoGrace = "observer-gets-no-grace",
     /// A replica whose producer snapshots are all corrupt stays in use, without the producers of its deleted segments.
     LostProducersIgnored = "lost-producers-ignored",
+    /// A write with acks=1 is refused while the ISR is below `min.insync.replicas`.
+    AcksOneNeedsMinIsr = "acks-one-needs-min-isr",
 }
 
 #[cfg(feature = "sim")]

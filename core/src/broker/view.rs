@@ -172,6 +172,29 @@ impl<'a> View<'a> {
             .collect()
     }
 
+    /// Whether a log directory is full or stalled.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_unwritable_dir(&self) -> bool {
+        let Broker { cx, replicas, .. } = self.broker;
+        replicas.storage().dirs().any(|dir| replicas.storage().is_full(dir) || cx.disks().verdict(dir).are_appends_stalled)
+    }
+
+    /// Whether a leader takes no records, because its move to another directory is ending or the bucket has a newer leader epoch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn are_appends_paused(&self, partition: &Partition) -> bool {
+        let (replicas, id) = (&self.broker.replicas, partition.id);
+        partition.leader().is_some_and(|leader| replicas.are_appends_paused(id) || replicas.is_fenced_by_bucket(id, leader.epoch))
+    }
+
+    /// Whether the partition is tiered, and its manifest is not loaded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_manifest(&self, id: PartitionId) -> bool {
+        self.broker.replicas.tiered_topic(id).is_some() && self.broker.replicas.manifest(id).is_none()
+    }
+
     /// The appends that wait for a stalled log directory. Produce requests for it are rejected meanwhile.
     pub fn stalled_appends(&self) -> impl Iterator<Item = Ticket> + use<'a> {
         self.broker.cx.disks().stalled_appends()

@@ -332,7 +332,7 @@ impl Oracle {
         self.enter(node, life, view);
         if let Effect::Reply { conn, correlation, body, .. } = effect {
             self.access.on_response((node, *conn, *correlation), life, view, body);
-            self.rules.iter_mut().for_each(|rules| rules.on_response((node, *conn, *correlation), &self.newest.1, body));
+            self.rules.iter_mut().for_each(|rules| rules.on_response((node, *conn, *correlation), view, &self.newest.1, body));
         }
         self.rules.iter_mut().for_each(|rules| rules.on_effect(node, view, effect));
         self.features.on_effect(view, effect);

@@ -372,7 +372,7 @@ impl Fault {
     }
 }
 
-/// A random subset of the faults the atlas allows: with a single replica in page-cache mode no power may be lost.
+/// A random subset of the faults that the fault bounds allow: with a single replica in page-cache mode no power may be lost.
 pub(super) fn faults(durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
     let mut kinds: Vec<u32> = (0..13).filter(|kind| durability == Durability::Fsync || ![1, 8].contains(kind)).collect();
     kinds.shuffle(rng);
@@ -466,7 +466,7 @@ pub(super) fn with_rot(mut faults: Vec<(u64, Fault)>, durability: Durability, no
     faults
 }
 
-/// What strikes only where there are several nodes. With page-cache durability the machines keep their power: see the atlas.
+/// What strikes only where there are several nodes. With page-cache durability the machines keep their power: see the fault bounds.
 pub(super) fn of_clusters(durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
     let mut kinds: Vec<u32> = (0..7).collect();
     kinds.shuffle(rng);

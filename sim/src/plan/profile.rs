@@ -1,7 +1,7 @@
 //! What a search is about: which seeds are worth a run where one matter is looked into.
 //!
 //! A profile changes nothing of a run. Of so many seeds in a row it takes the one whose general plan has most of the matter. So whatever it finds is replayed by
-//! that seed alone, and no plan comes about that the atlas does not allow.
+//! that seed alone, and no plan comes about that the fault bounds exclude.
 
 use super::current::{Fault, FileKind, Plan};
 use super::{MS, Retention, SECOND, triggered_crash};

@@ -8,6 +8,7 @@ mod decisions;
 mod facts;
 mod placement;
 mod progress;
+mod refusals;
 mod response_shape;
 mod response_time;
 mod timeouts;
@@ -90,13 +91,22 @@ pub(super) struct Rules {
     rules: Vec<(&'static str, Box<dyn Rule>)>,
     waiting: SortedMap<(u32, ConnId), VecDeque<Exchange>>,
     decisions: SortedMap<u32, Decisions>,
+    refusals: SortedMap<u32, refusals::Refusals>,
     next_tick: u64,
     pub(super) found: Vec<String>,
 }
 
 impl Rules {
     pub(super) fn new(run: Run) -> Self {
-        Self { run, rules: all(), waiting: SortedMap::new(), decisions: SortedMap::new(), next_tick: 0, found: Vec::new() }
+        Self {
+            run,
+            rules: all(),
+            waiting: SortedMap::new(),
+            decisions: SortedMap::new(),
+            refusals: SortedMap::new(),
+            next_tick: 0,
+            found: Vec::new(),
+        }
     }
 
     fn each(&mut self, image: &Image, mut call: impl FnMut(&mut dyn Rule, Facts<'_>) -> Verdict) {
@@ -120,6 +130,7 @@ impl Rules {
 
     pub(super) fn on_input(&mut self, node: u32, input: &Input) {
         self.decisions.entry(node).or_default().on_input(input);
+        self.refusals.entry(node).or_default().on_input(self.run.now, input);
     }
 
     pub(super) fn on_effect(&mut self, node: u32, view: View<'_>, effect: &Effect) {
@@ -129,6 +140,7 @@ impl Rules {
     /// A new process has started. What reached the node while it was down is void.
     pub(super) fn on_start(&mut self, node: u32) {
         self.decisions.remove(&node);
+        self.refusals.remove(&node);
     }
 
     pub(super) fn on_request(&mut self, node: u32, conn: ConnId, header: &RequestHeader, request: &Request) {
@@ -140,7 +152,13 @@ impl Rules {
         }
     }
 
-    pub(super) fn on_response(&mut self, (node, conn, correlation): (u32, ConnId, CorrelationId), image: &Image, response: &Response) {
+    pub(super) fn on_response(
+        &mut self,
+        (node, conn, correlation): (u32, ConnId, CorrelationId),
+        view: View<'_>,
+        image: &Image,
+        response: &Response,
+    ) {
         let Some(queue) = self.waiting.get_mut(&(node, conn)) else { return };
         let exchange = queue.pop_front_if(|exchange| exchange.correlation == correlation);
         queue.front_mut().into_iter().for_each(|next| next.first_since = self.run.now);
@@ -149,6 +167,8 @@ impl Rules {
         }
         if let Some(exchange) = exchange {
             self.each(image, |rule, facts| rule.on_response(facts, &exchange, response));
+            let verdict = self.refusals.entry(node).or_default().on_response(self.run.now, view, &exchange, response);
+            self.found.extend(verdict.err().map(|what| format!("refusals: {what}")));
         }
     }
 
@@ -167,6 +187,7 @@ impl Rules {
 
     pub(super) fn on_view(&mut self, node: u32, view: View<'_>, image: &Image) {
         self.found.extend(self.decisions.entry(node).or_default().on_view(view, &self.run.bounds).err());
+        self.refusals.entry(node).or_default().on_view(self.run.now, view);
         if let Some(previous) = self.run.on_view(node, view) {
             self.each(image, |rule, facts| rule.on_election(facts, previous));
         }

@@ -57,6 +57,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     cluster.took("the expiry of a lock", since, LOCK, 2 * cluster.bounds.slack)?;
     require("the delivery after the expiry", deliveries, vec![(1, 5)])?;
 
+    // The expiry is stored in the background. If the reset fenced that write, the leader would drop the lock before the acknowledgement.
+    cluster.sleep(cluster.bounds.slack).await;
     a.leave(coordinator).await?;
     reset(cluster, coordinator, 6).await?;
     require(

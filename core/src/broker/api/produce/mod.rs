@@ -243,7 +243,11 @@ impl Target {
         }
         // All clients retry this error, and know that the batch was not written. librdkafka fails a delivery on `THROTTLING_QUOTA_EXCEEDED`.
         replicas.admit(cx, id, batch.header()).map_err(|why| with_start(refused(ErrorCode::NOT_ENOUGH_REPLICAS, why)))?;
-        Ok((id, replicas.append(cx, id, &batch).map_err(|code| with_start(code.into()))?, start))
+        let explain = |code| match code {
+            ErrorCode::NOT_ENOUGH_REPLICAS => refused(code, "the batch is out of sequence; retry the producer's batches in order"),
+            _ => code.into(),
+        };
+        Ok((id, replicas.append(cx, id, &batch).map_err(|code| with_start(explain(code)))?, start))
     }
 
     /// All checks that need no records. Returns the replica and its log start offset.
@@ -270,7 +274,7 @@ impl Target {
             // The same error as a moment later, during the switch.
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
         }
-        if self.acks == -1 && leader.isr().is_some_and(Isr::is_under_min) {
+        if (self.acks == -1 || mutant!(AcksOneNeedsMinIsr)) && leader.isr().is_some_and(Isr::is_under_min) {
             probe!("too few replicas are in sync for acks=all");
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS.into());
         }
