@@ -4,6 +4,8 @@ The follower is re-replicated and stops at the leader's corrupt batch, of which 
 `klamm repair --from`, both replicas must have every acknowledged record and be in sync, and the replaced segments must be deleted.
 
 Then the follower is corrupted again and repaired without a copy, which drops a record. It must get that back from the leader.
+
+Last, all nodes are killed in `page-cache` mode, so that none is eligible, and the preferred replica is repaired. The other must be elected.
 """
 
 import shutil
@@ -36,15 +38,15 @@ def stop(cluster: Cluster, node: int) -> None:
         raise CheckError(f"node {node} exited with code {code}")
 
 
-def stop_corrupt(cluster: Cluster, node: int) -> None:
-    stop(cluster, node)
+def corrupt_batch(cluster: Cluster, node: int) -> None:
     intact = value(CORRUPT_OFFSETS[node])
     [path] = [path for path in (cluster.data(node) / LOG).glob("*.log") if intact in path.read_bytes()]
     path.write_bytes(path.read_bytes().replace(intact, intact[:-1] + b"!"))
 
 
 def restart_corrupt(cluster: Cluster, node: int) -> None:
-    stop_corrupt(cluster, node)
+    stop(cluster, node)
+    corrupt_batch(cluster, node)
     cluster.start_brokers(node)
 
 
@@ -90,6 +92,20 @@ def require_merged(cluster: Cluster, acknowledged: dict[int, bytes]) -> None:
         require(not replaced(cluster, node), f"node {node} still has replaced segments")
 
 
+def repair_after_crash(cluster: Cluster) -> None:
+    # With a minimum of 1, only the last member of the ISR would be a candidate.
+    cluster.alter(harness.TOPIC_RESOURCE, TOPIC, "min.insync.replicas", 2)
+    for node in LEADER, FOLLOWER:
+        stop(cluster, node)
+        cluster.configure(node, SETTINGS | {"log.durability": "page-cache"})
+        cluster.start_brokers(node)
+        cluster.wait_in_sync(TOPIC)
+    cluster.crash()
+    corrupt_batch(cluster, LEADER)
+    repair(cluster, LEADER, ["--apply", LOG], 0, "are corrupt or missing")
+    cluster.start_brokers()
+
+
 def main() -> None:
     parser = harness.arguments(__doc__)
     parser.add_argument("klamm", type=harness.binary)
@@ -112,10 +128,13 @@ def main() -> None:
         # Until a new write reaches both replicas, a full ISR may be stale metadata.
         acknowledged[cluster.produce(TOPIC, 0, records.batch([value(BATCHES)], at=now))] = value(BATCHES)
         retry("reading the merged log", lambda: require_merged(cluster, acknowledged), 30)
-        stop_corrupt(cluster, FOLLOWER)
+        stop(cluster, FOLLOWER)
+        corrupt_batch(cluster, FOLLOWER)
         repair(cluster, FOLLOWER, ["--apply", LOG], 0, "are corrupt or missing")
         cluster.start_brokers(FOLLOWER)
         retry("re-replicating the repaired log", lambda: require_merged(cluster, acknowledged), 30)
+        repair_after_crash(cluster)
+        retry("electing the complete log", lambda: require_merged(cluster, acknowledged), 30)
     print(f"both replicas have all {len(acknowledged)} acknowledged records")
 
 

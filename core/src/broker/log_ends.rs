@@ -1,22 +1,17 @@
 //! The request in which a broker reports the log ends of partitions without a leader (docs/adr/0019).
 //!
 //! It is a pre-vote for those partitions. Apache Kafka and older releases reject that with INVALID_REQUEST, and keep the connection.
+//! A log with a defect has a second entry without `PreVote`. Its offset is the high watermark of a repaired log, and -1 for a corrupt one.
 
-use crate::controller::{Image, LogEnd};
+use crate::controller::{Image, LogDefect, LogEnd};
+use crate::id::Offset;
 use crate::partition::{METADATA_TOPIC, PartitionId};
 use crate::wire::api::vote::{PartitionData, TopicData, VoteRequest};
 
 /// The partitions in one request, which keeps it within the limits of a Vote.
-const REPORTS_MAX: usize = 400;
+pub(super) const REPORTS_MAX: usize = 200;
 
-/// Repaired logs have requests of their own, in which `VoterId` is set.
-pub(super) fn encode(cluster: &str, image: &Image, reports: impl Iterator<Item = LogEnd>) -> Vec<VoteRequest> {
-    let (repaired, others): (Vec<_>, Vec<_>) = reports.partition(|end| end.is_repaired);
-    let repaired = repaired.chunks(REPORTS_MAX).map(|ends| VoteRequest { voter_id: ends[0].broker, ..request(cluster, image, ends) });
-    others.chunks(REPORTS_MAX).map(|ends| request(cluster, image, ends)).chain(repaired).collect()
-}
-
-fn request(cluster: &str, image: &Image, reports: &[LogEnd]) -> VoteRequest {
+pub(super) fn encode(cluster: &str, image: &Image, reports: &[LogEnd]) -> VoteRequest {
     let partition = |end: &LogEnd| PartitionData {
         partition_index: end.partition.index,
         replica_epoch: end.leader_epoch,
@@ -27,9 +22,16 @@ fn request(cluster: &str, image: &Image, reports: &[LogEnd]) -> VoteRequest {
         last_offset: end.offset,
         pre_vote: true,
     };
+    let entries = |end: &LogEnd| {
+        let offset = end.defect.map(|defect| match defect {
+            LogDefect::Corrupt => Offset::UNKNOWN,
+            LogDefect::Repaired { high_watermark } => high_watermark,
+        });
+        [partition(end)].into_iter().chain(offset.map(|last_offset| PartitionData { last_offset, pre_vote: false, ..partition(end) }))
+    };
     let topic = |ends: &[LogEnd]| {
         let topic_name = image.topic_by_id(ends[0].partition.topic)?.name.to_string();
-        Some(TopicData { topic_name, partitions: ends.iter().map(partition).collect() })
+        Some(TopicData { topic_name, partitions: ends.iter().flat_map(entries).collect() })
     };
     let topics = reports.chunk_by(|one, next| one.partition.topic == next.partition.topic).filter_map(topic).collect();
     VoteRequest { cluster_id: Some(cluster.to_owned()), topics, ..Default::default() }
@@ -45,39 +47,44 @@ pub(super) fn is_report(image: &Image, request: &VoteRequest) -> bool {
 }
 
 pub(super) fn decode(request: &VoteRequest) -> Vec<LogEnd> {
-    let report = |it: &PartitionData| LogEnd {
+    let defect = |it: &PartitionData| match it.last_offset {
+        Offset::UNKNOWN => LogDefect::Corrupt,
+        high_watermark => LogDefect::Repaired { high_watermark },
+    };
+    let report = |it: &PartitionData, second: Option<&PartitionData>| LogEnd {
         partition: PartitionId { topic: it.voter_directory_id, index: it.partition_index },
         broker: it.replica_id,
         incarnation: it.replica_directory_id,
         leader_epoch: it.replica_epoch,
         last_epoch: it.last_offset_epoch,
         offset: it.last_offset,
-        is_repaired: request.voter_id == it.replica_id,
+        defect: second.map(defect),
     };
-    request.topics.iter().flat_map(|topic| &topic.partitions).map(report).collect()
+    let logs = request.topics.iter().flat_map(|topic| topic.partitions.chunk_by(|_, next| !next.pre_vote));
+    logs.map(|entries| report(&entries[0], entries.get(1))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::broker::fixture::{Fixture, ME, T0};
-    use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
+    use crate::id::{LeaderEpoch, PartitionIndex, Uuid};
 
     #[test]
-    fn only_the_repaired_logs_are_decoded_as_repaired() {
+    fn each_log_keeps_its_end_and_its_defect() {
         let f = Fixture::hosting(&[ME], &[ME]);
-        let report = |index| LogEnd {
-            partition: PartitionId { index, ..T0 },
-            broker: BrokerId(0),
+        let report = |(index, defect)| LogEnd {
+            partition: PartitionId { index: PartitionIndex(index), ..T0 },
+            broker: ME,
             incarnation: Uuid::ZERO,
             leader_epoch: LeaderEpoch(1),
             last_epoch: LeaderEpoch(0),
             offset: Offset(5),
-            is_repaired: index == 1,
+            defect,
         };
-        let requests = encode("cluster", &f.image, (0..3).map(report));
-        assert!(requests.iter().all(|request| is_report(&f.image, request)));
-        let decoded: Vec<_> = requests.iter().flat_map(decode).map(|end| (end.partition.index, end.is_repaired)).collect();
-        assert_eq!(decoded, [(0, false), (2, false), (1, true)]);
+        let defects = [Some(LogDefect::Repaired { high_watermark: Offset(3) }), None, Some(LogDefect::Corrupt)];
+        let request = encode("cluster", &f.image, &(0..).zip(defects).map(report).collect::<Vec<_>>());
+        assert!(is_report(&f.image, &request));
+        assert_eq!(decode(&request).iter().map(|end| (end.offset, end.defect)).collect::<Vec<_>>(), defects.map(|it| (Offset(5), it)));
     }
 }

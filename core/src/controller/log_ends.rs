@@ -2,7 +2,7 @@
 //!
 //! A replica that restarts uncleanly moves from the ISR or ELR to the last known ELR. If one of its members has lost nothing, the longest log has
 //! every committed record. So the election waits until all of them have reported where their logs end. It can do without one whose log is
-//! unreadable, if `min.insync.replicas` others have reported. A log from which a repair has dropped records yields to any other member.
+//! unreadable, if `min.insync.replicas` others have reported. A repaired log yields to one that may be complete.
 
 use super::draft::Draft;
 use super::image::{Image, Partition};
@@ -24,11 +24,27 @@ pub(crate) struct LogEnd {
     pub(crate) last_epoch: LeaderEpoch,
     /// `Offset::UNKNOWN` if the log is offline.
     pub(crate) offset: Offset,
-    /// `klamm repair` has dropped records before its end.
-    pub(crate) is_repaired: bool,
+    pub(crate) defect: Option<LogDefect>,
+}
+
+/// Why a log lacks records before its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LogDefect {
+    Corrupt,
+    /// `klamm repair` has dropped them.
+    Repaired {
+        high_watermark: Offset,
+    },
 }
 
 impl LogEnd {
+    /// Whether this log is repaired, and `other` may have all committed records. One that ends below the high watermark has lost some too.
+    fn yields_to(&self, other: &Self, state: &Partition) -> bool {
+        let Some(LogDefect::Repaired { high_watermark }) = self.defect else { return false };
+        let is_as_long = (other.last_epoch, other.offset) >= (self.last_epoch, self.offset);
+        other.defect.is_none() && (is_as_long || (state.last_known_elr.contains(&other.broker) && other.offset >= high_watermark))
+    }
+
     fn is_current(&self, image: &Image) -> bool {
         let Some((state, broker)) = image.partition(self.partition).zip(image.brokers().get(&self.broker)) else { return false };
         state.leader.is_none()
@@ -75,11 +91,10 @@ impl LogEnds {
         let (image, state) = (draft.image(), draft.partition(id).filter(|state| state.leader.is_none())?);
         // A log without an epoch is empty, and everything below its end was committed and deleted.
         let deleted = self.candidates(image, id).filter(|end| end.last_epoch.0 < 0).map(|end| end.offset).max();
-        let (reaches_start, is_member) =
-            (|end: &LogEnd| Some(end.offset) >= deleted, |end: &LogEnd| state.last_known_elr.contains(&end.broker));
-        let may_be_complete = self.candidates(image, id).any(|end| is_member(&end) && !end.is_repaired);
         let rank = |end: &LogEnd| {
-            (reaches_start(end), !(end.is_repaired && may_be_complete), end.last_epoch, end.offset, !end.is_repaired, is_member(end))
+            let yields = self.candidates(image, id).any(|other| end.yields_to(&other, state));
+            let is_member = state.last_known_elr.contains(&end.broker);
+            (Some(end.offset) >= deleted, !yields, end.last_epoch, end.offset, is_member, end.defect != Some(LogDefect::Corrupt))
         };
         // The last of equal logs wins, which should be the preferred replica.
         let longest = self.candidates(image, id).rev().max_by_key(rank)?;

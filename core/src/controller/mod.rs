@@ -55,7 +55,7 @@ pub(crate) use demotion::{Demoted, Demotions, DirReport, HealthReport, SLOWER_BY
 pub use draft::directory;
 pub use image::{Change, Contradiction, Image};
 pub use liveness::Liveness;
-pub(crate) use log_ends::{LogEnd, LogEnds};
+pub(crate) use log_ends::{LogDefect, LogEnd, LogEnds};
 pub use pending::{CommitId, Committed, Controller};
 pub use plan::{Plan, Planner, Refusal};
 pub(crate) use program::is_kafka;

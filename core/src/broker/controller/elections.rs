@@ -48,7 +48,7 @@ impl QuorumController {
             let topic = metadata.planned().topic_by_id(partition.topic).map_or("", |topic| &topic.name);
             let why = "no replica is in the ISR or ELR";
             cx.warn(format!(
-                "{topic}-{}: {why}; electing broker {broker}, which has the longest log (end offset {offset})",
+                "{topic}-{}: {why}; electing broker {broker}, which has the most complete log (end offset {offset})",
                 partition.index
             ));
         }

@@ -4,9 +4,9 @@ use super::{Call, Lifecycle, Timer};
 use crate::broker::config::period;
 use crate::broker::context::{Context, Phase};
 use crate::broker::io::Lane;
-use crate::broker::log_ends;
+use crate::broker::log_ends::{self, REPORTS_MAX};
 use crate::broker::replica::ReplicaManager;
-use crate::controller::{Image, LogEnd};
+use crate::controller::{Image, LogDefect, LogEnd};
 use crate::id::{LeaderEpoch, Offset};
 use crate::partition::{Loss, Partition, Role};
 use std::time::Duration;
@@ -39,6 +39,7 @@ impl Lifecycle {
                 Role::Offline { loss: Loss::Log | Loss::Given | Loss::Directory, .. } => (None, Offset::UNKNOWN),
                 Role::Opening | Role::Leader(_) | Role::Offline { .. } => return None,
             };
+            let repaired = replicas.is_repaired(partition.id).then(|| LogDefect::Repaired { high_watermark: partition.high() });
             Some(LogEnd {
                 partition: partition.id,
                 broker: cx.me(),
@@ -46,10 +47,11 @@ impl Lifecycle {
                 leader_epoch: image.partition(partition.id)?.leader_epoch,
                 last_epoch: last_epoch.unwrap_or(LeaderEpoch(-1)),
                 offset,
-                is_repaired: replicas.is_repaired(partition.id),
+                defect: repaired.or(partition.holds_damage().then_some(LogDefect::Corrupt)),
             })
         };
-        for request in log_ends::encode(&cx.config().cluster, image, local.iter().filter_map(report)) {
+        for reports in local.iter().filter_map(report).collect::<Vec<_>>().chunks(REPORTS_MAX) {
+            let request = log_ends::encode(&cx.config().cluster, image, reports);
             self.calls.send_to_controller(cx, Lane::Control, request, Call::ReportLogEnds);
         }
     }

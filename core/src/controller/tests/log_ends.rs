@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, dir, ids};
 use crate::controller::features::{ISR_CONFIRMATION, LOG_END_REPORTS};
-use crate::controller::{LogEnd, LogEnds, directory};
+use crate::controller::{LogDefect, LogEnd, LogEnds, directory};
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::partition::PartitionId;
 use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData};
@@ -39,7 +39,7 @@ fn log_end(c: &Cluster, partition: PartitionId, (broker, last_epoch, offset): (i
         leader_epoch,
         last_epoch: LeaderEpoch(last_epoch),
         offset: Offset(offset),
-        is_repaired: false,
+        defect: None,
     }
 }
 
@@ -69,13 +69,19 @@ fn the_longest_log_is_elected_once_all_have_reported() {
 }
 
 #[test]
-fn a_repaired_log_is_elected_only_if_all_others_are_repaired_too() {
-    for (logs, leader) in
-        [([(9, true), (9, false), (7, false)], 2), ([(9, true), (7, false), (8, false)], 3), ([(8, true), (9, true), (7, true)], 2)]
-    {
+fn a_repaired_log_yields_only_to_one_that_may_be_complete() {
+    let (repaired, corrupt) = (Some(LogDefect::Repaired { high_watermark: Offset(7) }), Some(LogDefect::Corrupt));
+    for (logs, leader) in [
+        ([(9, repaired), (9, None), (7, None)], 2),
+        ([(9, repaired), (6, None), (7, None)], 3),
+        ([(9, repaired), (6, None), (5, None)], 1),
+        ([(9, corrupt), (9, repaired), (9, corrupt)], 2),
+        ([(8, repaired), (9, repaired), (7, repaired)], 2),
+        ([(8, None), (9, corrupt), (7, None)], 2),
+    ] {
         let (mut c, t, mut ends) = after_a_crash();
-        for (broker, (offset, is_repaired)) in (1..).zip(logs) {
-            let end = LogEnd { is_repaired, ..log_end(&c, t, (broker, 0, offset)) };
+        for (broker, (offset, defect)) in (1..).zip(logs) {
+            let end = LogEnd { defect, ..log_end(&c, t, (broker, 0, offset)) };
             assert_eq!(report(&mut c, &mut ends, end), (broker == 3).then_some(leader), "{logs:?}");
         }
     }
