@@ -605,6 +605,8 @@ mutants! {
     LostProducersIgnored = "lost-producers-ignored",
     /// A write with acks=1 is refused while the ISR is below `min.insync.replicas`.
     AcksOneNeedsMinIsr = "acks-one-needs-min-isr",
+    /// A search by time that ends with a leader change or a timeout is reported as a disk error.
+    SearchBlamesDisk = "search-blames-disk",
 }
 
 #[cfg(feature = "sim")]

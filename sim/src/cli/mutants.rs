@@ -207,7 +207,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::IdleTailNotUploaded | M::RemoteExceedsLimit | M::RemoteAbortsFromLocal | M::CommitNotRetried => Profile::Tiering,
         M::FailedCommitTrusted | M::UploadPastLso | M::RemoteChecksumIgnored | M::OrphanCheckTakesUploads => Profile::Tiering,
         M::OrphansStay | M::DeletedTopicStays | M::UploadAwaitedForever | M::RemoteSearchBlocks => Profile::Tiering,
-        M::RemoteGapNotCrossed => Profile::Tiering,
+        M::RemoteGapNotCrossed | M::SearchBlamesDisk => Profile::Tiering,
         M::GrantedAhead | M::GrownAhead | M::ElrOutlivesMinimum => Profile::Metadata,
         _ => Profile::General,
     }

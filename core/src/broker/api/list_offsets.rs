@@ -3,6 +3,7 @@
 use super::Origin;
 use super::delayed::tokens_of;
 use super::max_timestamp::MaxTimestamp;
+use crate::broker::config::ms;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::replica::{CLEANED_TIMESTAMP, ReplicaManager, check_leader_epoch};
 use crate::collections::{SortedMap, SortedSet};
@@ -12,8 +13,9 @@ use crate::id::{ConnId, LeaderEpoch, Offset, PartitionIndex, Ticket};
 use crate::partition::PartitionId;
 use crate::partition::leader::Leader;
 use crate::request::Token;
+use crate::store::StoreFault;
 use crate::store::op::Stored;
-use crate::time::Timestamp;
+use crate::time::{Instant, Timestamp};
 use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse};
 use crate::wire::api::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
@@ -48,9 +50,21 @@ struct Search {
     /// The high watermark when the request arrived.
     high: Offset,
     max: Option<MaxTimestamp>,
+    began: Instant,
 }
 
 impl Search {
+    fn error_code(&self, cx: &Context, image: &Image, replicas: &ReplicaManager, fault: &StoreFault) -> ErrorCode {
+        if *fault != StoreFault::Gone || mutant!(SearchBlamesDisk) {
+            ErrorCode::KAFKA_STORAGE_ERROR
+        } else if replicas.leader(self.id).is_some_and(|leader| leader.epoch == self.epoch) {
+            let timeout = ms(cx.property(image, "remote.list.offsets.request.timeout.ms"));
+            if cx.now().since(self.began) >= timeout { ErrorCode::REQUEST_TIMED_OUT } else { ErrorCode::KAFKA_STORAGE_ERROR }
+        } else {
+            ErrorCode::NOT_LEADER_OR_FOLLOWER
+        }
+    }
+
     fn start(&self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, time: Timestamp) -> Ticket {
         let best = self.max.and_then(|max| max.best()).map_or(Offset::ZERO, |best| best.offset);
         // The largest timestamp may be in an open transaction. Then `read_committed` gets no offset.
@@ -127,8 +141,16 @@ impl ListOffsetsHandler {
                     Ok((id, leader, Listed::Search(time, otherwise))) => {
                         let may_bisect = request.timestamp.0 == MAX_TIMESTAMP && otherwise.is_none() && !mutant!(MaxTimestampDeleted);
                         let (at, max) = (pending.partitions.len(), may_bisect.then(|| MaxTimestamp::new(time)));
-                        let search =
-                            Search { token: origin.token, at, id, epoch: leader.epoch, until: end(leader), high: leader.high(), max };
+                        let search = Search {
+                            token: origin.token,
+                            at,
+                            id,
+                            epoch: leader.epoch,
+                            until: end(leader),
+                            high: leader.high(),
+                            max,
+                            began: cx.now(),
+                        };
                         self.searches.insert(search.start(cx, image, replicas, time), search);
                         pending.searches_in_flight += 1;
                         response.error_code = otherwise;
@@ -165,8 +187,8 @@ impl ListOffsetsHandler {
         let Some(pending) = self.pending.get_mut(&token) else { return };
         let response = &mut pending.partitions[at];
         let mut found = if let Ok(Stored::Found(found)) = outcome { found } else { None };
-        if outcome.is_err() {
-            response.error_code = ErrorCode::KAFKA_STORAGE_ERROR;
+        if let Err(fault) = &outcome {
+            response.error_code = search.error_code(cx, image, replicas, fault);
         } else if let Some(max) = &mut search.max {
             match (max.advance(found), replicas.leader(id).filter(|leader| leader.epoch == search.epoch)) {
                 (None, _) => found = max.best().filter(|best| best.offset < search.until),
