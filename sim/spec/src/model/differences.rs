@@ -105,4 +105,6 @@ pub(crate) enum KafkaDefect {
     MarkerCancelsVerification,
     /// A share fetch with `read_committed` can fail in `filterAbortedTransactionalAcquiredRecords`, which drops the share partition.
     AbortedFilterFails,
+    /// The first JoinGroup of a classic group can complete before the group's record is committed, and reads show only committed groups.
+    NewGroupInvisible,
 }

@@ -4,7 +4,7 @@ use super::classic::{ClassicGroup, Member, Reply, State};
 use super::{Unspecified, client_host, code};
 use crate::model::Model;
 use crate::model::admin::Operation;
-use crate::model::differences::Difference;
+use crate::model::differences::{Difference, KafkaDefect};
 use crate::model::rule::{Call, Rejection, Rule, Verdict, check, entry, message, one_of, order_like};
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember};
@@ -199,11 +199,25 @@ impl Rule for LeaveGroupRequest {
     }
 }
 
+impl Model {
+    /// A response lacks this group. It is requested again if the group's first record may be uncommitted.
+    pub(super) fn await_new_group(&self, id: &str) -> Verdict {
+        let may_be_new = self.groups.classic.get(id).is_some_and(|group| group.state != State::Stable);
+        if may_be_new && self.tolerates(KafkaDefect::NewGroupInvisible) {
+            return Err(Rejection::Transient("a new group's record is not committed"));
+        }
+        Ok(())
+    }
+}
+
 impl Rule for DescribeGroupsRequest {
     fn expect(&self, model: &mut Model, call: &Call, actual: &DescribeGroupsResponse) -> Verdict<DescribeGroupsResponse> {
         let mut groups = Vec::new();
         for id in &self.groups {
             let actual = entry(&actual.groups, |it| it.group_id == *id);
+            if actual.group_state == "Dead" {
+                model.await_new_group(id)?;
+            }
             let described = match (model.admit_to_group(Operation::Describe, id, call), model.groups.classic.get_mut(id)) {
                 (Err(error_code), _) => DescribedGroup { error_code, ..Default::default() },
                 (Ok(()), Some(group)) => describe(group, &model.cluster.client_id, &actual),

@@ -65,6 +65,8 @@ impl Rule for ListGroupsRequest {
         };
         model.groups.classic.iter().for_each(|(id, it)| list(id, &it.protocol_type, format!("{:?}", it.state), "classic"));
         model.groups.consumer.iter().for_each(|(id, it)| list(id, CONSUMER, it.state().into(), "consumer"));
+        let mut missing = groups.iter().filter(|group| actual.groups.iter().all(|it| it.group_id != group.group_id));
+        missing.try_for_each(|group| model.await_new_group(&group.group_id))?;
         order_like(&mut groups, &actual.groups, |it| it.group_id.clone());
         Ok(ListGroupsResponse { groups, ..Default::default() })
     }
