@@ -312,10 +312,12 @@ impl Committer {
     }
 
     /// Durably erases the first frame's header, without which no frame of the file counts.
+    ///
+    /// It begins at the version, because a write that failed after erasing only the checksum would look like corruption.
     async fn invalidate(&self, generation: u64) -> io::Result<()> {
         let (slot, _) = file_of(generation);
         let Some(file) = self.journal().files[slot].clone() else { return Ok(()) };
-        match file.write_at(0, &[Bytes::from_static(&PAGE[..frame::HEADER_BYTES])]).await {
+        match file.write_at(frame::VERSION_AT, &[Bytes::from_static(&PAGE[..frame::HEADER_BYTES])]).await {
             Err(error) if is_full(&error) => {
                 probe!("a journal file is emptied on a full disk");
                 file.set_len(0).await?;

@@ -10,6 +10,7 @@ pub const JOURNAL_FILES: [&str; 2] = ["journal-0.tmp", "journal-1.tmp"];
 
 const VERSION: u8 = 1;
 const CRC_BYTES: usize = 4;
+pub(crate) const VERSION_AT: u64 = CRC_BYTES as u64;
 /// The checksum, version, generation id and length of the entries.
 pub(crate) const HEADER_BYTES: usize = CRC_BYTES + 1 + 8 + 4;
 /// An entry without its folder name and data.

@@ -347,6 +347,20 @@ fn the_frames_after_a_corrupt_one_are_replayed() {
 }
 
 #[test]
+fn a_checkpoint_that_erases_part_of_a_header_leaves_no_corrupt_journal() {
+    for seed in 0..40 {
+        let mut node = Node::new(seed, 1);
+        (0..2).for_each(|_| node.commit(10));
+        node.disk.faults(|faults| faults.failing_writes = 1);
+        let closed = node.slow.block_on(node.store.take().expect("it runs").close(Default::default()));
+        assert!(format!("{closed:?}").contains("resetting journal-0"), "{closed:?}");
+        node.crash(false);
+        node.assert_recovers();
+        assert_eq!(node.files(|path| path.starts_with("journal-")).len(), 0, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_torn_journal_is_not_kept() {
     let mut node = Node::new(1, 1);
     (0..2).for_each(|_| node.commit(1000));
