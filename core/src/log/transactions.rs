@@ -61,6 +61,11 @@ impl Transactions {
         self.open.first_key_value().map(|(first, producer)| (*first, *producer))
     }
 
+    /// The producers that have an open transaction.
+    pub(crate) fn open_producers(&self) -> impl Iterator<Item = ProducerId> {
+        self.open.values().copied()
+    }
+
     /// Whether the log has no trace of transactions.
     pub(super) fn is_empty(&self) -> bool {
         self.producers.is_empty() && self.aborted.is_empty()

@@ -2,12 +2,15 @@
 //!
 //! Any removed offset may have held a tombstone or a transaction marker for a record that the follower has. The key would then survive here, or an
 //! aborted transaction would end with its producer's next commit. A leader removes none of them while a follower is out of sync, so one that
-//! has merely been away continues its log, which may be the only intact copy of old records.
+//! has merely been away continues its log, which may be the only intact copy of old records. The exception is a marker that
+//! `klamm repair` has dropped on the leader.
 
 use crate::broker::context::Context;
 use crate::broker::replica::{ReplicaManager, is_metadata_current};
+use crate::collections::SortedSet;
 use crate::controller::Image;
-use crate::id::Offset;
+use crate::id::{Offset, ProducerId};
+use crate::log::Log;
 use crate::partition::PartitionId;
 use crate::wire::api::fetch::PartitionData;
 use crate::wire::batch::{Batch, BatchHeader};
@@ -43,16 +46,26 @@ pub(super) fn next_step(
     // records, or it is not electable and cannot have joined the ISR, which takes all batches of earlier epochs.
     let is_in_elr = image.partition(id).is_some_and(|state| state.elr.contains(&cx.me()));
     let is_out_of_sync = log.end() < data.high_watermark || (!is_in_elr && compacted.leader_epoch < follower.epoch);
-    if !is_out_of_sync || !replicas.may_miss_tombstones(cx, image, id, offset) || mutant!(CatchUpMissesTombstones) {
-        return Step::Append;
-    }
-    Step::Restart
+    let is_at_risk = replicas.may_miss_tombstones(cx, image, id, offset)
+        || (replicas.may_predate_repair(cx, image, id) && is_transaction_open_at(log, batches, offset));
+    if is_out_of_sync && is_at_risk && !mutant!(CatchUpMissesTombstones) { Step::Restart } else { Step::Append }
+}
+
+/// Whether a transaction that is open in `log` has no marker in the batches before `offset`.
+fn is_transaction_open_at(log: &Log, batches: &[Batch], offset: Offset) -> bool {
+    let markers = batches.iter().map(Batch::header).filter(|header| header.is_control() && header.base_offset < offset);
+    let ended: SortedSet<ProducerId> = markers.map(|header| header.producer_id).collect();
+    log.producers().transactions().open_producers().any(|producer| !ended.contains(&producer))
 }
 
 pub(super) fn restart(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, at: Offset) {
     let Some(log) = replicas.log(id) else { return };
     probe!("a follower restarts because its leader has compacted what it lacks");
-    cx.info(format!("{}: re-replicating the log: the leader has compacted beyond the local log end offset {}", log.name(), log.end()));
+    cx.info(format!(
+        "{}: re-replicating the log: the leader has removed records beyond the local log end offset {}",
+        log.name(),
+        log.end()
+    ));
     replicas.restart_at(cx, id, at);
 }
 

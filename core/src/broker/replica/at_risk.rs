@@ -9,6 +9,7 @@ use crate::broker::context::Context;
 use crate::broker::storage::Risk;
 use crate::controller::Image;
 use crate::id::Offset;
+use crate::partition::follower::Follower;
 use crate::partition::{Partition, PartitionId};
 
 /// Whether the ISRs in the metadata refer to this process, and not to an earlier one that may have had more records.
@@ -59,6 +60,13 @@ impl ReplicaManager {
             // The log may be left over from an earlier assignment, whose end this broker has not seen.
             Some(Risk::Truncated(_)) | None => image.partition(id).is_some_and(|state| state.adding.contains(&cx.me())),
         }
+    }
+
+    /// Whether the leader's log may have been repaired since this follower fetched its own. A repair needs a new leader epoch.
+    pub(crate) fn may_predate_repair(&self, cx: &Context, image: &Image, id: PartitionId) -> bool {
+        self.follower(id).filter(|_| !is_in_sync(cx, image, id)).is_some_and(|Follower { log, epoch, .. }| {
+            log.epochs().latest() < Some(*epoch) && self.storage.risk(log.name()) != Some(Risk::Copied(*epoch))
+        })
     }
 
     pub(super) fn clear_risk_if_in_sync(&mut self, cx: &Context, image: &Image, id: PartitionId) {

@@ -73,6 +73,12 @@ fn diverging_at(end: i64) -> PartitionData {
     PartitionData { diverging_epoch, log_start_offset: Offset(0), ..data() }
 }
 
+fn transactional(offset: i64, epoch: i32) -> Batch {
+    let (producer_id, producer_epoch, attributes) = (ProducerId(7), ProducerEpoch(0), 0x10);
+    let header = BatchHeader { attributes, producer_id, producer_epoch, base_sequence: Sequence(0), ..*batch(offset, epoch).header() };
+    build(header, b"one").stamp(Offset(offset), LeaderEpoch(epoch))
+}
+
 #[test]
 fn a_key_does_not_survive_the_truncation_of_its_tombstone() {
     for (policy, high) in [("compact", 0), ("compact", 9), ("delete", 9)] {
@@ -118,6 +124,18 @@ fn a_replica_that_may_be_in_sync_keeps_its_log() {
 #[test]
 fn a_follower_that_was_only_away_keeps_its_log() {
     assert!(!returning(ending_at(5), "compact").restarts_on(9, vec![batch(8, 1)]));
+}
+
+#[test]
+fn an_open_transaction_is_not_continued_past_a_gap_that_a_repair_may_have_left() {
+    for (epoch, restarts) in [(0, true), (2, false)] {
+        let mut follower = returning(ending_at(4), "delete");
+        assert!(!follower.restarts_on(9, vec![transactional(4, epoch)]));
+        assert_eq!(follower.restarts_on(9, vec![batch(8, epoch)]), restarts, "a transaction of epoch {epoch}");
+    }
+    let mut copy = returning(Recovered::empty(), "delete");
+    assert!(!copy.restarts_on(9, vec![transactional(0, 0)]) && !copy.restarts_on(9, vec![batch(8, 0)]));
+    assert_eq!(copy.log_end(), 9);
 }
 
 #[test]
@@ -269,10 +287,7 @@ fn a_log_is_kept_if_the_sole_other_copy_is_corrupt() {
 #[test]
 fn a_kept_log_is_not_continued_past_a_possibly_removed_marker() {
     let mut follower = after_power_loss(ending_at(4));
-    let (producer_id, producer_epoch, transactional) = (ProducerId(7), ProducerEpoch(0), 0x10);
-    let header =
-        BatchHeader { attributes: transactional, producer_id, producer_epoch, base_sequence: Sequence(0), ..*batch(4, 0).header() };
-    assert!(!follower.restarts_on(9, vec![build(header, b"one").stamp(Offset(4), LeaderEpoch(0))]));
+    assert!(!follower.restarts_on(9, vec![transactional(4, 0)]));
     follower.serve(5, Ok(8));
     (0..30).for_each(|_| follower.serve(0, Err(ErrorCode::CORRUPT_MESSAGE)));
     assert_eq!((follower.log_end(), follower.count_notes("It stays out of sync")), (5, 1));
