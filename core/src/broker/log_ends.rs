@@ -1,7 +1,7 @@
 //! The request in which a broker reports the log ends of partitions without a leader (docs/adr/0019).
 //!
 //! It is a pre-vote for those partitions. Apache Kafka and older releases reject that with INVALID_REQUEST, and keep the connection.
-//! A log with a defect has a second entry without `PreVote`. Its offset is the high watermark of a repaired log, and -1 for a corrupt one.
+//! A log with a defect has a second entry without `PreVote`. Its offset is `min_end` of a repaired log, and -1 for a corrupt one.
 
 use crate::controller::{Image, LogDefect, LogEnd};
 use crate::id::Offset;
@@ -25,7 +25,7 @@ pub(super) fn encode(cluster: &str, image: &Image, reports: &[LogEnd]) -> VoteRe
     let entries = |end: &LogEnd| {
         let offset = end.defect.map(|defect| match defect {
             LogDefect::Corrupt => Offset::UNKNOWN,
-            LogDefect::Repaired { high_watermark } => high_watermark,
+            LogDefect::Repaired { min_end } => min_end,
         });
         [partition(end)].into_iter().chain(offset.map(|last_offset| PartitionData { last_offset, pre_vote: false, ..partition(end) }))
     };
@@ -49,7 +49,7 @@ pub(super) fn is_report(image: &Image, request: &VoteRequest) -> bool {
 pub(super) fn decode(request: &VoteRequest) -> Vec<LogEnd> {
     let defect = |it: &PartitionData| match it.last_offset {
         Offset::UNKNOWN => LogDefect::Corrupt,
-        high_watermark => LogDefect::Repaired { high_watermark },
+        min_end => LogDefect::Repaired { min_end },
     };
     let report = |it: &PartitionData, second: Option<&PartitionData>| LogEnd {
         partition: PartitionId { topic: it.voter_directory_id, index: it.partition_index },
@@ -82,7 +82,7 @@ mod tests {
             offset: Offset(5),
             defect,
         };
-        let defects = [Some(LogDefect::Repaired { high_watermark: Offset(3) }), None, Some(LogDefect::Corrupt)];
+        let defects = [Some(LogDefect::Repaired { min_end: Offset(3) }), None, Some(LogDefect::Corrupt)];
         let request = encode("cluster", &f.image, &(0..).zip(defects).map(report).collect::<Vec<_>>());
         assert!(is_report(&f.image, &request));
         assert_eq!(decode(&request).iter().map(|end| (end.offset, end.defect)).collect::<Vec<_>>(), defects.map(|it| (Offset(5), it)));

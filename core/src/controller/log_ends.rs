@@ -5,6 +5,7 @@
 //! unreadable, if `min.insync.replicas` others have reported. A repaired log yields to one that may be complete.
 
 use super::draft::Draft;
+use super::features::LOG_END_REPORTS;
 use super::image::{Image, Partition};
 use super::plan::{Plan, Planner};
 use crate::collections::SortedMap;
@@ -33,16 +34,17 @@ pub(crate) enum LogDefect {
     Corrupt,
     /// `klamm repair` has dropped them.
     Repaired {
-        high_watermark: Offset,
+        /// A log that ends before this lacks committed records, or has none of the dropped ones.
+        min_end: Offset,
     },
 }
 
 impl LogEnd {
-    /// Whether this log is repaired, and `other` may have all committed records. One that ends below the high watermark has lost some too.
+    /// Whether this log is repaired, and `other` may have all committed records.
     fn yields_to(&self, other: &Self, state: &Partition) -> bool {
-        let Some(LogDefect::Repaired { high_watermark }) = self.defect else { return false };
+        let Some(LogDefect::Repaired { min_end }) = self.defect else { return false };
         let is_as_long = (other.last_epoch, other.offset) >= (self.last_epoch, self.offset);
-        other.defect.is_none() && (is_as_long || (state.last_known_elr.contains(&other.broker) && other.offset >= high_watermark))
+        other.defect.is_none() && (is_as_long || (state.last_known_elr.contains(&other.broker) && other.offset >= min_end))
     }
 
     fn is_current(&self, image: &Image) -> bool {
@@ -83,7 +85,26 @@ impl LogEnds {
             let is_offline = self.0.get(&(id, *member)).is_some_and(|end| end.is_current(image) && end.offset == Offset::UNKNOWN);
             is_offline && broker.is_active() && reported.len() >= state.min_isr(min_isr)
         };
-        state.isr.is_empty() && state.elr.is_empty() && !reported.is_empty() && missing.iter().all(can_be_spared)
+        state.isr.is_empty()
+            && state.elr.is_empty()
+            && !reported.is_empty()
+            && missing.iter().all(can_be_spared)
+            && !self.awaits_complete_log(image, id, state)
+    }
+
+    /// Whether a repaired log might still yield to a running replica. That need not be a member: it may have left the ISR last, with all records.
+    fn awaits_complete_log(&self, image: &Image, id: PartitionId, state: &Partition) -> bool {
+        let is_repaired = |end: &LogEnd| matches!(end.defect, Some(LogDefect::Repaired { .. }));
+        let will_report = |replica: &BrokerId| {
+            image.brokers().get(replica).is_some_and(|it| it.is_active() && it.features.contains_key(LOG_END_REPORTS.0))
+                && !self.0.get(&(id, *replica)).is_some_and(|end| end.is_current(image))
+        };
+        self.candidates(image, id).any(|end| is_repaired(&end) && !self.yields(image, &end, state))
+            && state.replicas.iter().any(will_report)
+    }
+
+    fn yields(&self, image: &Image, end: &LogEnd, state: &Partition) -> bool {
+        self.candidates(image, end.partition).any(|other| end.yields_to(&other, state))
     }
 
     /// Plans an unclean election of the longest log that has been reported, if there is one.
@@ -92,8 +113,7 @@ impl LogEnds {
         // A log without an epoch is empty, and everything below its end was committed and deleted.
         let deleted = self.candidates(image, id).filter(|end| end.last_epoch.0 < 0).map(|end| end.offset).max();
         let rank = |end: &LogEnd| {
-            let yields = self.candidates(image, id).any(|other| end.yields_to(&other, state));
-            let is_member = state.last_known_elr.contains(&end.broker);
+            let (yields, is_member) = (self.yields(image, end, state), state.last_known_elr.contains(&end.broker));
             (Some(end.offset) >= deleted, !yields, end.last_epoch, end.offset, is_member, end.defect != Some(LogDefect::Corrupt))
         };
         // The last of equal logs wins, which should be the preferred replica.

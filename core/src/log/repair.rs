@@ -1,7 +1,15 @@
 //! The marker of a log from which `klamm repair` has dropped records. It stays until the replica has led or has been re-replicated.
 
-/// The marker's path within the log directory. The file is empty.
+use crate::id::Offset;
+
+/// The marker's path within the log directory.
 #[must_use]
 pub fn marker_path(folder: &str) -> String {
     format!("{folder}/incomplete-after-repair")
+}
+
+/// The first dropped offset, which the marker holds as a decimal number.
+#[must_use]
+pub fn first_dropped(marker: &[u8]) -> Offset {
+    Offset(String::from_utf8_lossy(marker).trim().parse().unwrap_or(0))
 }

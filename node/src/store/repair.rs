@@ -29,7 +29,7 @@ use klamm_core::collections::SortedSet;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{LeaderEpoch, Offset, ProducerId, Uuid};
 use klamm_core::log::checkpoint::{self, STARTS_FILE};
-use klamm_core::log::repair::marker_path;
+use klamm_core::log::repair::{first_dropped, marker_path};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
@@ -258,29 +258,33 @@ impl<F: Fs> Directory<F> {
     }
 
     /// Makes the node's next start count as unclean (KIP-966), so that a repaired replica is not elected in place of a complete one.
+    /// The file keeps the last durability mode, by which recovery tells corruption from a torn write.
     ///
     /// # Errors
     /// As the disk reports.
     pub async fn forget_broker_epoch(&self) -> io::Result<()> {
         self.prepare_to_write().await?;
-        remove_if_there(&self.fs, EPOCH_FILE).await?;
-        sync_dir(&self.fs, "").await
+        // A corrupt file proves no epoch.
+        let Some(text) = self.intact_text(EPOCH_FILE).await? else { return Ok(()) };
+        let Some((_, durability)) = text.split_once(' ') else { return Ok(()) };
+        replace(&self.fs, EPOCH_FILE, format!("unclean {durability}").into()).await
     }
 
     /// Removes or replaces the corrupt batches of a partition. If any are lost, it marks the log as incomplete, and as one with gaps.
     async fn close_gaps(&self, damage: &Damage) -> io::Result<Vec<String>> {
         let (fs, folder, Range { start, end }) = (&self.fs, &*damage.folder, damage.offsets.clone());
-        if !damage.lost.is_empty() {
-            replace(fs, &marker_path(folder), Bytes::new()).await?;
+        let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
+        let changed = dropped.first().into_iter().chain(damage.lost.first().map(|lost| &lost.start)).min();
+        if let Some(&changed) = changed {
+            let earlier = read_text(fs, &marker_path(folder)).await?.map_or(changed, |marker| first_dropped(marker.as_bytes()));
+            replace(fs, &marker_path(folder), format!("{}\n", changed.min(earlier).0).into()).await?;
         }
         let compacted = read_compacted(fs, folder).await;
         if !damage.lost.is_empty() || !matches!(compacted, Ok(None)) {
             let before = compacted.ok().flatten().unwrap_or_default();
             save_compacted(fs, folder, Compacted { gaps_below: end.max(before.gaps_below), ..before }).await?;
         }
-        let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
         // Later producer snapshots know of transactions and markers that the log no longer has.
-        let changed = dropped.first().into_iter().chain(damage.lost.first().map(|lost| &lost.start)).min();
         if let Some(changed) = changed.filter(|_| damage.interrupted.is_transactional) {
             for at in self.inventory(folder).await?.snapshots.range(changed.plus(1)..) {
                 remove_if_there(fs, &format!("{folder}/{:020}.snapshot", at.0)).await?;
@@ -342,9 +346,13 @@ impl<F: Fs> Directory<F> {
     }
 
     async fn offsets(&self, name: &str) -> io::Result<BTreeMap<String, Offset>> {
-        let Some(text) = read_text(&self.fs, name).await? else { return Ok(BTreeMap::new()) };
+        Ok(self.intact_text(name).await?.and_then(|text| checkpoint::decode(&text)).unwrap_or_default())
+    }
+
+    async fn intact_text(&self, name: &str) -> io::Result<Option<String>> {
+        let Some(text) = read_text(&self.fs, name).await? else { return Ok(None) };
         let verdict = Checksums::find(&self.fs, name, Some(text.as_bytes())).await?.compare(name, text.as_bytes());
-        Ok(checkpoint::decode(&text).filter(|_| verdict != Verdict::Corrupt).unwrap_or_default())
+        Ok((verdict != Verdict::Corrupt).then_some(text))
     }
 }
 

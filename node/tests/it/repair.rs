@@ -64,7 +64,9 @@ fn a_flipped_byte_costs_one_batch_and_only_after_an_explicit_repair() {
 
     site.run(site.command("repair").args(["--apply", "orders-0"])).unwrap();
     assert_eq!(read(site.path(&format!("{SEGMENT}.1.corrupt"))).unwrap(), corrupt);
-    assert!(!site.path("data/broker-epoch").exists(), "the only controller may have other brokers, so its start must be unclean too");
+    let epoch = read(site.path("data/broker-epoch")).unwrap();
+    assert_eq!(epoch, b"unclean Fsync\n", "the only controller may have other brokers, so its start must be unclean too");
+    assert_eq!(read(site.path("data/orders-0/incomplete-after-repair")).unwrap(), b"1\n");
     let mut node = site.serve();
     let consumed = client.run(Command::new(KLAMM).args(["consume", "-b", &node.address(), "--from-beginning", "-e", "orders"]));
     assert_eq!(consumed.unwrap(), "first\nthird\n");

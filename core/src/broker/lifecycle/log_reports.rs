@@ -39,7 +39,9 @@ impl Lifecycle {
                 Role::Offline { loss: Loss::Log | Loss::Given | Loss::Directory, .. } => (None, Offset::UNKNOWN),
                 Role::Opening | Role::Leader(_) | Role::Offline { .. } => return None,
             };
-            let repaired = replicas.is_repaired(partition.id).then(|| LogDefect::Repaired { high_watermark: partition.high() });
+            let dropped = replicas.storage().first_dropped(partition.log).filter(|_| replicas.is_repaired(partition.id));
+            // The high watermark comes from a checkpoint, which may be old or lost.
+            let repaired = dropped.map(|first| LogDefect::Repaired { min_end: partition.high().max(Offset(first.0.saturating_add(1))) });
             Some(LogEnd {
                 partition: partition.id,
                 broker: cx.me(),

@@ -193,7 +193,7 @@ impl ReplicaManager {
         if self.storage.has_replaced_segments(found.log) {
             self.track_replaced_segments(cx, spec.id);
         }
-        if self.storage.was_repaired(found.log) {
+        if self.storage.first_dropped(found.log).is_some() {
             self.repaired.insert(spec.id);
         }
         match found.state {

@@ -17,8 +17,8 @@ pub(super) struct Folders {
     write_times: SortedMap<LogId, Vec<(Offset, Timestamp)>>,
     /// The recovered logs that have replaced segments.
     with_replaced: SortedSet<LogId>,
-    /// The recovered logs from which a repair has dropped records.
-    repaired: SortedSet<LogId>,
+    /// The recovered logs from which a repair has dropped records, with the first of those.
+    repaired: SortedMap<LogId, Offset>,
     /// Names that a new log cannot use yet, with the number of deletions and file updates that hold each.
     held: SortedMap<String, u32>,
     /// Logs that belong to no topic and were left in place.
@@ -27,12 +27,12 @@ pub(super) struct Folders {
 
 impl Folders {
     pub(super) fn recovered(dirs: &[FoundDir]) -> Self {
-        let logs_with = |path: fn(&str) -> String| {
-            let logs = dirs.iter().flat_map(|dir| dir.logs.iter().filter(move |log| dir.saved.contains_key(&path(&log.name))));
-            logs.map(|log| log.log).collect()
+        let files = |path: fn(&str) -> String| {
+            dirs.iter().flat_map(move |dir| dir.logs.iter().filter_map(move |log| Some((log.log, dir.saved.get(&path(&log.name))?))))
         };
-        let with_replaced = logs_with(|folder| replaced::path(folder, replaced::ALL));
-        Self { with_replaced, repaired: logs_with(repair::marker_path), ..Self::default() }
+        let with_replaced = files(|folder| replaced::path(folder, replaced::ALL)).map(|(log, _)| log).collect();
+        let repaired = files(repair::marker_path).map(|(log, marker)| (log, repair::first_dropped(marker))).collect();
+        Self { with_replaced, repaired, ..Self::default() }
     }
 }
 
@@ -42,9 +42,9 @@ impl LogManager {
         self.folders.with_replaced.contains(&log)
     }
 
-    /// Whether a recovered log had the marker of a repair at startup.
-    pub(crate) fn was_repaired(&self, log: LogId) -> bool {
-        self.folders.repaired.contains(&log)
+    /// The first offset that a repair has dropped, if a recovered log had its marker at startup.
+    pub(crate) fn first_dropped(&self, log: LogId) -> Option<Offset> {
+        self.folders.repaired.get(&log).copied()
     }
 
     pub(crate) fn add_unclaimed(&mut self, dir: DirId, found: FoundLog) {

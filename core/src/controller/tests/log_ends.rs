@@ -70,7 +70,7 @@ fn the_longest_log_is_elected_once_all_have_reported() {
 
 #[test]
 fn a_repaired_log_yields_only_to_one_that_may_be_complete() {
-    let (repaired, corrupt) = (Some(LogDefect::Repaired { high_watermark: Offset(7) }), Some(LogDefect::Corrupt));
+    let (repaired, corrupt) = (Some(LogDefect::Repaired { min_end: Offset(7) }), Some(LogDefect::Corrupt));
     for (logs, leader) in [
         ([(9, repaired), (9, None), (7, None)], 2),
         ([(9, repaired), (6, None), (7, None)], 3),
@@ -84,6 +84,26 @@ fn a_repaired_log_yields_only_to_one_that_may_be_complete() {
             let end = LogEnd { defect, ..log_end(&c, t, (broker, 0, offset)) };
             assert_eq!(report(&mut c, &mut ends, end), (broker == 3).then_some(leader), "{logs:?}");
         }
+    }
+}
+
+#[test]
+fn a_repaired_log_waits_for_a_running_replica_that_is_no_member() {
+    for (is_running, leaders) in [(true, [None, None, Some(3)]), (false, [None, Some(1), Some(1)])] {
+        let mut c = Cluster::empty();
+        (1..=3).for_each(|id| start_uncleanly(&mut c, id, 1));
+        let (t, mut ends) = (c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]), LogEnds::default());
+        c.fence(3);
+        c.bench.run(|planner| planner.unregister_broker(&UnregisterBrokerRequest { broker_id: BrokerId(3) }));
+        [2, 1].into_iter().for_each(|id| c.fence(id));
+        (1..=3).for_each(|id| start_uncleanly(&mut c, id, 2));
+        assert_eq!(c.partition(t).last_known_elr, ids(&[1, 2]));
+        if !is_running {
+            c.fence(3);
+        }
+        let repaired = Some(LogDefect::Repaired { min_end: Offset(9) });
+        let logs = [(1, repaired), (2, repaired), (3, None)].map(|(broker, defect)| LogEnd { defect, ..log_end(&c, t, (broker, 0, 9)) });
+        assert_eq!(logs.map(|end| report(&mut c, &mut ends, end)), leaders);
     }
 }
 

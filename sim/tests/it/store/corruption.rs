@@ -269,7 +269,9 @@ fn an_unsynced_torn_tail_is_truncated() {
 #[test]
 fn a_complete_batch_above_the_bound_is_truncated_only_if_acknowledgements_did_not_depend_on_syncs() {
     passes!("recovery found corruption above the durable bound");
-    for durability in [Durability::Fsync, Durability::PageCache] {
+    for (durability, is_other_log_repaired) in
+        [Durability::Fsync, Durability::PageCache].into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
         let mut node = Node::filled("t-0");
         node.ask(StoreOp::Save { dir: DIR, name: EPOCH_FILE.to_owned(), bytes: encode_epoch(1, durability) });
         let earlier = node.disk.content(BOUNDS_FILE).expect("it is there");
@@ -278,6 +280,10 @@ fn a_complete_batch_above_the_bound_is_truncated_only_if_acknowledgements_did_no
         node.crash(false);
         node.disk.edit(BOUNDS_FILE, |bytes| *bytes = earlier.to_vec());
         node.disk.edit(&segment(40), |bytes| *bytes.iter_mut().nth_back(5).expect("a batch") ^= 1);
+        if is_other_log_repaired {
+            let dir = node.slow.block_on(Directory::lock(node.disk.clone())).expect("the node is stopped");
+            node.slow.block_on(dir.forget_broker_epoch()).expect("the disk works");
+        }
         if durability == Durability::Fsync {
             node.assert_corrupt("the last batch");
         } else {
