@@ -3,9 +3,8 @@
 use super::Origin;
 use super::delayed::tokens_of;
 use super::max_timestamp::MaxTimestamp;
-use crate::broker::config::ms;
 use crate::broker::context::{Context, Operations, StoreOutcome};
-use crate::broker::replica::{CLEANED_TIMESTAMP, ReplicaManager, check_leader_epoch};
+use crate::broker::replica::{CLEANED_TIMESTAMP, ReplicaManager, check_leader_epoch, search_deadline};
 use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::error::ErrorCode;
@@ -50,26 +49,25 @@ struct Search {
     /// The high watermark when the request arrived.
     high: Offset,
     max: Option<MaxTimestamp>,
-    began: Instant,
+    deadline: Instant,
 }
 
 impl Search {
-    fn error_code(&self, cx: &Context, image: &Image, replicas: &ReplicaManager, fault: &StoreFault) -> ErrorCode {
+    fn error_code(&self, cx: &Context, replicas: &ReplicaManager, fault: &StoreFault) -> ErrorCode {
         if *fault != StoreFault::Gone || mutant!(SearchBlamesDisk) {
             ErrorCode::KAFKA_STORAGE_ERROR
         } else if replicas.leader(self.id).is_some_and(|leader| leader.epoch == self.epoch) {
-            let timeout = ms(cx.property(image, "remote.list.offsets.request.timeout.ms"));
-            if cx.now().since(self.began) >= timeout { ErrorCode::REQUEST_TIMED_OUT } else { ErrorCode::KAFKA_STORAGE_ERROR }
+            if cx.now() >= self.deadline { ErrorCode::REQUEST_TIMED_OUT } else { ErrorCode::KAFKA_STORAGE_ERROR }
         } else {
             ErrorCode::NOT_LEADER_OR_FOLLOWER
         }
     }
 
-    fn start(&self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, time: Timestamp) -> Ticket {
+    fn start(&self, cx: &mut Context, replicas: &mut ReplicaManager, time: Timestamp) -> Ticket {
         let best = self.max.and_then(|max| max.best()).map_or(Offset::ZERO, |best| best.offset);
         // The largest timestamp may be in an open transaction. Then `read_committed` gets no offset.
         let until = if self.max.is_some() { self.high } else { self.until };
-        replicas.find_time(cx, image, self.id, time, best..until)
+        replicas.find_time(cx, self.id, time, best..until, self.deadline)
     }
 }
 
@@ -149,9 +147,9 @@ impl ListOffsetsHandler {
                             until: end(leader),
                             high: leader.high(),
                             max,
-                            began: cx.now(),
+                            deadline: search_deadline(cx, image, body.timeout_ms),
                         };
-                        self.searches.insert(search.start(cx, image, replicas, time), search);
+                        self.searches.insert(search.start(cx, replicas, time), search);
                         pending.searches_in_flight += 1;
                         response.error_code = otherwise;
                     }
@@ -188,11 +186,11 @@ impl ListOffsetsHandler {
         let response = &mut pending.partitions[at];
         let mut found = if let Ok(Stored::Found(found)) = outcome { found } else { None };
         if let Err(fault) = &outcome {
-            response.error_code = search.error_code(cx, image, replicas, fault);
+            response.error_code = search.error_code(cx, replicas, fault);
         } else if let Some(max) = &mut search.max {
             match (max.advance(found), replicas.leader(id).filter(|leader| leader.epoch == search.epoch)) {
                 (None, _) => found = max.best().filter(|best| best.offset < search.until),
-                (Some(time), Some(_)) => return self.searches.insert(search.start(cx, image, replicas, time), search),
+                (Some(time), Some(_)) => return self.searches.insert(search.start(cx, replicas, time), search),
                 (Some(_), None) => (found, response.error_code) = (None, ErrorCode::NOT_LEADER_OR_FOLLOWER),
             }
         }

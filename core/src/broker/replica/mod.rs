@@ -45,7 +45,7 @@ pub(crate) use events::{Leadership, MetadataLogEvent, ReplicaEvent};
 pub(crate) use isr::IsrResult;
 pub(crate) use offset_query::{CLEANED_TIMESTAMP, LogBound};
 pub use pending_moves::PENDING_MOVES_FILE;
-pub(crate) use remote::{CachedBlock, RemoteRead};
+pub(crate) use remote::{CachedBlock, RemoteRead, search_deadline};
 pub(crate) use table::ReplicaTable;
 pub use traffic::Traffic;
 

@@ -11,7 +11,7 @@ use super::Components;
 use super::read::{Acquirer, Read};
 use crate::broker::context::{Deadline, Operations, StoreOutcome};
 use crate::broker::coordination::Requester;
-use crate::broker::replica::RemoteRead;
+use crate::broker::replica::{RemoteRead, search_deadline};
 use crate::collections::{SortedMap, SortedSet};
 use crate::config::share::{OffsetReset, ShareSettings};
 use crate::error::ErrorCode;
@@ -266,7 +266,8 @@ impl SharePartitions {
                 (Some(leader), OffsetReset::Latest) => entry.activate(state.epoch, Window::starting_at(leader.high())),
                 (Some(leader), OffsetReset::ByDuration(ms)) => {
                     let (high, time) = (leader.high(), Timestamp(with.cx.wall().0.saturating_sub(ms).max(0)));
-                    let ticket = with.replicas.find_time(with.cx, with.metadata.image(), key.id, time, Offset::ZERO..high);
+                    let deadline = search_deadline(with.cx, with.metadata.image(), 0);
+                    let ticket = with.replicas.find_time(with.cx, key.id, time, Offset::ZERO..high, deadline);
                     return self.reads.insert(ticket, (key.clone(), load, Purpose::FindStart(state.epoch, high)));
                 }
             },

@@ -11,6 +11,7 @@ mod cache;
 mod search;
 
 pub(crate) use cache::CachedBlock;
+pub(crate) use search::search_deadline;
 
 use super::ReplicaManager;
 use super::events::ReplicaEvent;

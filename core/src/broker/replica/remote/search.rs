@@ -53,23 +53,28 @@ enum Next {
     Submitted,
 }
 
+/// Until when a search that begins now waits for the bucket. A positive `requested_ms` can shorten that (KIP-1075).
+pub(crate) fn search_deadline(cx: &Context, image: &Image, requested_ms: i32) -> Instant {
+    let limit = ms(cx.property(image, "remote.list.offsets.request.timeout.ms"));
+    cx.now().after(if requested_ms > 0 { limit.min(ms(requested_ms.into())) } else { limit })
+}
+
 impl ReplicaManager {
     /// Finds the first record of `offsets` whose timestamp is at least `time`, in a partition that this broker leads. The result arrives like that of
     /// `StoreOp::FindTime`, or as `ReplicaEvent::TimeFound`.
     pub(crate) fn find_time(
         &mut self,
         cx: &mut Context,
-        image: &Image,
         id: PartitionId,
         time: Timestamp,
         offsets: Range<Offset>,
+        deadline: Instant,
     ) -> Ticket {
         let leader = self.leader(id).expect("the caller has found the leader");
         let (log, epoch, until) = (leader.log.id(), leader.epoch, offsets.end);
         if self.tiered_topic(id).is_none() {
             return cx.store(StoreOp::FindTime { log, time, from: leader.log.start().max(offsets.start), until });
         }
-        let deadline = cx.now().after(ms(cx.property(image, "remote.list.offsets.request.timeout.ms")));
         let ticket = cx.new_ticket();
         self.continue_search(cx, Search { ticket, id, epoch, time, from: offsets.start, until, deadline });
         ticket
