@@ -10,6 +10,7 @@ use klamm_core::id::{LeaderEpoch, LogId, Offset, PartitionIndex, Uuid};
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::{Partition, PartitionId, Role};
 use klamm_core::protocol::{Request, Response};
+use klamm_core::store::StoreFault;
 use std::cmp::Ordering;
 
 /// The history of one process. Times are in ns.
@@ -66,7 +67,9 @@ struct Refusal<'a> {
 
 impl Refusals {
     pub(super) fn on_input(&mut self, now: u64, input: &Input) {
-        if matches!(input, Input::Stored { outcome: Err(_), .. } | Input::Remote { outcome: Err(_), .. }) {
+        // `Gone` reports that the log has changed, and is no fault of the disk.
+        let is_disk_fault = matches!(input, Input::Stored { outcome: Err(fault), .. } if *fault != StoreFault::Gone);
+        if is_disk_fault || matches!(input, Input::Remote { outcome: Err(_), .. }) {
             self.last_storage_fault = now;
         }
     }

@@ -8,6 +8,7 @@ use crate::cluster::mesh::Swaps;
 use klamm::clock::Clock;
 use klamm::net::weather::{self, Message};
 use klamm::observer::{self, Activity};
+use klamm::store::CLEAN_FILE;
 use klamm_core::broker::io::Halt;
 use klamm_core::broker::{Effect, Input, View};
 use klamm_core::collections::SortedMap;
@@ -31,6 +32,8 @@ struct Node {
     /// The last life that the oracle has seen.
     life: u64,
     broker_epoch: Option<i64>,
+    /// The broker of this process has shut down, and its store is closing.
+    is_closing: bool,
     /// The driver's entries for connections.
     connections: usize,
     /// The log whose compaction has completed with the current input.
@@ -66,7 +69,8 @@ pub(super) fn delays<T>(with: impl FnOnce(&mut Delays) -> T) -> T {
 }
 
 pub(super) fn add_node(node: u32, host: Arc<Host>) {
-    observed(|observed| observed.nodes.insert(node, Node { host, life: 0, broker_epoch: None, connections: 0, compacted: None }));
+    let known = Node { host, life: 0, broker_epoch: None, is_closing: false, connections: 0, compacted: None };
+    observed(|observed| observed.nodes.insert(node, known));
 }
 
 /// The oracle, at the current time.
@@ -81,8 +85,11 @@ pub(super) fn oracle<T>(with: impl FnOnce(&mut Oracle) -> T) -> T {
 pub(super) fn on_exit(node: u32, has_crashed: bool) {
     oracle(|oracle| oracle.on_exit(node));
     observed(|observed| {
-        let broker_epoch = observed.nodes.get_mut(&node).and_then(|known| known.broker_epoch.take());
-        if has_crashed {
+        let Some(known) = observed.nodes.get_mut(&node) else { return };
+        let broker_epoch = known.broker_epoch.take();
+        // A kill after the last clean shutdown file is written interrupts nothing.
+        let has_closed = std::mem::take(&mut known.is_closing) && known.host.disks().iter().all(|disk| disk.content(CLEAN_FILE).is_some());
+        if has_crashed && !has_closed {
             observed.oracle.on_crash(node, broker_epoch);
         }
     });
@@ -120,6 +127,7 @@ impl Observed {
             Activity::Effect(effect) => {
                 oracle.on_effect(node, life, view, effect);
                 if matches!(effect, Effect::Halt { why: Halt::Stopped }) {
+                    known.is_closing = true;
                     oracle.see_clean_halt(node, view, &known.host.disks());
                 }
                 if let Effect::Store { op, .. } = effect

@@ -10,7 +10,7 @@ use klamm::fs::{Entry, File, Fs, Open, Space};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use std::io::{Error, ErrorKind, Result};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -75,8 +75,9 @@ impl Disk {
         }
     }
 
+    /// A panic ends the run. A second one, in a destructor, would abort the whole sweep without naming the seed.
     pub(super) fn lock_state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no operation panics while it holds the disk")
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn pass(&self, cost: Cost) {
@@ -524,9 +525,11 @@ impl File for Handle {
         if growth > free {
             state.bites.full += 1;
             // What fitted is there.
-            let kept = bytes.len() - usize::try_from(growth - free).expect("fewer bytes than were given");
+            let kept = bytes.len().saturating_sub((growth - free) as usize);
             bytes.truncate(kept - kept % unit);
-            self.change(&mut state, at, |inode| inode.write(at, bytes))?;
+            if at <= size + free {
+                self.change(&mut state, at, |inode| inode.write(at, bytes))?;
+            }
             return Err(ErrorKind::StorageFull.into());
         }
         if state.bites(|faults| &mut faults.failing_writes) {
