@@ -2,6 +2,9 @@
 
 use crate::id::Offset;
 
+/// What a repair writes in place of the broker epoch, so that the next start counts as unclean.
+pub const NO_EPOCH: &str = "unclean";
+
 /// The marker's path within the log directory.
 #[must_use]
 pub fn marker_path(folder: &str) -> String {

@@ -29,7 +29,7 @@ use klamm_core::collections::SortedSet;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{LeaderEpoch, Offset, ProducerId, Uuid};
 use klamm_core::log::checkpoint::{self, STARTS_FILE};
-use klamm_core::log::repair::{first_dropped, marker_path};
+use klamm_core::log::repair::{NO_EPOCH, first_dropped, marker_path};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
@@ -267,7 +267,7 @@ impl<F: Fs> Directory<F> {
         // A corrupt file proves no epoch.
         let Some(text) = self.intact_text(EPOCH_FILE).await? else { return Ok(()) };
         let Some((_, durability)) = text.split_once(' ') else { return Ok(()) };
-        replace(&self.fs, EPOCH_FILE, format!("unclean {durability}").into()).await
+        replace(&self.fs, EPOCH_FILE, format!("{NO_EPOCH} {durability}").into()).await
     }
 
     /// Removes or replaces the corrupt batches of a partition. If any are lost, it marks the log as incomplete, and as one with gaps.

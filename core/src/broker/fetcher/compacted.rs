@@ -2,8 +2,8 @@
 //!
 //! Any removed offset may have held a tombstone or a transaction marker for a record that the follower has. The key would then survive here, or an
 //! aborted transaction would end with its producer's next commit. A leader removes none of them while a follower is out of sync, so one that
-//! has merely been away continues its log, which may be the only intact copy of old records. The exception is a marker that
-//! `klamm repair` has dropped on the leader.
+//! has merely been away continues its log, which may be the only intact copy of old records. But `klamm repair` can drop a
+//! marker at any time, so after a leader change it continues no open transaction past a gap.
 
 use crate::broker::context::Context;
 use crate::broker::replica::{ReplicaManager, is_metadata_current};

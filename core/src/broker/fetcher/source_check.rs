@@ -86,7 +86,7 @@ impl ReplicaFetchers {
             format!("{}: keeping the local log, because that of leader broker {leader} is unreadable after offset {next}", log.name());
         if log.producers().transactions().oldest().is_some() {
             cx.error(format!(
-                "{cause}. It stays out of sync, because it may have missed a transaction marker. Back it up before you run `klamm repair` on the leader"
+                "{cause}. It stays out of sync, because it may have missed a transaction marker. Repair the leader with a copy of this log: see `klamm repair --from`"
             ));
         } else {
             cx.error(format!("{cause}. It may have missed tombstones, so check for deleted keys"));

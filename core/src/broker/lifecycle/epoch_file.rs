@@ -6,6 +6,7 @@ use crate::broker::context::{Context, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
 use crate::config::Durability;
 use crate::id::Ticket;
+use crate::log::repair::NO_EPOCH;
 use crate::store::StoreFault;
 use crate::store::op::StoreOp;
 use crate::{mutant, probe};
@@ -18,7 +19,7 @@ pub use crate::broker::config::EPOCH_FILE;
 pub(super) struct EpochFile {
     /// The epoch to present when registering.
     previous: Option<i64>,
-    /// The file was there at startup.
+    /// The file was there at startup, and may name an epoch.
     was_found: bool,
     /// The last write, while it is in flight.
     write: Option<Ticket>,
@@ -31,7 +32,7 @@ impl EpochFile {
     pub(super) fn new(cx: &Context, recovered: &RecoveredNode, files: &SmallFiles) -> Self {
         Self {
             previous: previous_epoch(cx, recovered, files),
-            was_found: files.contains_key(EPOCH_FILE),
+            was_found: files.get(EPOCH_FILE).is_some_and(|bytes| !bytes.starts_with(NO_EPOCH.as_bytes())),
             write: None,
             is_new: false,
             is_saved: false,

@@ -249,10 +249,13 @@ fn in_page_cache_mode_the_previous_epoch_needs_a_clean_shutdown_of_all_directori
 
 #[test]
 fn a_broker_stopped_while_loading_still_removes_an_epoch_that_a_crash_invalidated() {
-    let found = || recovered(Vec::new(), &[(EPOCH_FILE, b"5 PageCache\n")]);
-    let mut f = Fixture::new(config(&[]), found());
-    let (mut lifecycle, mut metadata) = (Lifecycle::new(&f.cx, &found(), &f.files), f.open_metadata());
-    f.complete(|op| matches!(op, StoreOp::Create { .. }), Ok(Stored::Done));
-    lifecycle.request_shutdown(&mut f.cx, &mut metadata, &mut f.replicas);
-    assert!(f.op(|op| matches!(op, StoreOp::Remove { name, .. } if name == EPOCH_FILE)).is_some());
+    for (file, is_removed) in [("5 PageCache\n", true), ("unclean Fsync\n", false)] {
+        let found = || recovered(Vec::new(), &[(EPOCH_FILE, file.as_bytes())]);
+        let mut f = Fixture::new(config(&[]), found());
+        let (mut lifecycle, mut metadata) = (Lifecycle::new(&f.cx, &found(), &f.files), f.open_metadata());
+        f.complete(|op| matches!(op, StoreOp::Create { .. }), Ok(Stored::Done));
+        lifecycle.request_shutdown(&mut f.cx, &mut metadata, &mut f.replicas);
+        assert_eq!(lifecycle.previous_epoch(), None);
+        assert_eq!(f.op(|op| matches!(op, StoreOp::Remove { name, .. } if name == EPOCH_FILE)).is_some(), is_removed, "{file}");
+    }
 }
