@@ -84,8 +84,12 @@ impl Refusals {
             self.last_storage_fault = now;
         }
         for partition in view.touched().filter(|partition| partition.id != View::METADATA) {
-            record(self.replicas.entry(partition.id).or_insert_with(|| vec![(0, State::default())]), now, State::of(view, partition));
+            self.observe(now, view, partition);
         }
+    }
+
+    fn observe(&mut self, now: u64, view: View<'_>, partition: &Partition) {
+        record(self.replicas.entry(partition.id).or_insert_with(|| vec![(0, State::default())]), now, State::of(view, partition));
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the specification checks the errors of the other APIs")]
@@ -115,6 +119,10 @@ impl Refusals {
         let Refusal { topic: (name, id), index, code, .. } = *refusal;
         let topic = if id == Uuid::ZERO { view.image().topic(name) } else { view.image().topic_by_id(id) };
         let topic = topic.filter(|it| it.partitions.contains_key(&index));
+        // What a leader learns from the bucket does not mark its replica as touched.
+        if let Some(partition) = topic.and_then(|topic| view.partition(PartitionId { topic: topic.id, index })) {
+            self.observe(now, view, partition);
+        }
         let is_unknown = matches!(code, ErrorCode::UNKNOWN_TOPIC_ID | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         let states = topic.map(|topic| self.states_since(PartitionId { topic: topic.id, index }, exchange.arrived));
         let has_cause = match &states {
