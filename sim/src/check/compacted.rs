@@ -81,7 +81,9 @@ impl Keys {
 
     /// A batch that is still there although the marker of its transaction is gone.
     fn orphan(&self, found: &Content, offsets: Range<Offset>) -> Option<Offset> {
-        let gone = self.markers.range(offsets.clone()).filter(|(marker, _)| !found.contains_key(marker));
+        // A tail that has diverged holds other batches in the marker's place.
+        let is_in_gap = |marker: Offset| found.range(..=marker).next_back().is_none_or(|(_, held)| held.next <= marker);
+        let gone = self.markers.range(offsets.clone()).filter(|(marker, _)| is_in_gap(**marker));
         gone.flat_map(|(_, batches)| batches).find(|base| offsets.contains(base) && found.contains_key(base)).copied()
     }
 
@@ -379,6 +381,16 @@ mod tests {
         says("the latest record of a key, at offset 1, was removed", oracle.compare_log(1, &partition, &without(&whole, 1)));
         oracle.seen(1).replicas.get_mut(&T).unwrap().content = without(&whole, 0);
         says("a batch that was never appended", oracle.compare_log(1, &partition, &whole.content));
+    }
+
+    #[test]
+    fn a_batch_does_not_outlive_its_marker() {
+        let whole = keyed(&[("a", "1"), ("b", "1"), ("c", "1"), ("d", "1")]);
+        let keys = Keys { markers: [(Offset(2), [Offset(0)].into())].into(), ..Keys::default() };
+        let (compacted, mut diverged) = (without(&whole, 2), without(&whole, 2));
+        diverged.insert(Offset(1), Held { next: Offset(3), ..whole.content.get(&Offset(1)).unwrap().clone() });
+        let orphans = [&whole.content, &compacted, &diverged].map(|found| keys.orphan(found, Offset(0)..Offset(4)));
+        assert_eq!(orphans, [None, Some(Offset(0)), None]);
     }
 
     #[test]
