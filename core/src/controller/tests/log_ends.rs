@@ -88,16 +88,15 @@ fn a_repaired_log_yields_only_to_one_that_may_be_complete() {
 }
 
 #[test]
-fn a_repaired_log_waits_for_a_running_replica_that_is_no_member() {
+fn a_repaired_log_waits_for_a_running_replica_outside_the_last_known_elr() {
     for (is_running, leaders) in [(true, [None, None, Some(3)]), (false, [None, Some(1), Some(1)])] {
         let mut c = Cluster::empty();
         (1..=3).for_each(|id| start_uncleanly(&mut c, id, 1));
         let (t, mut ends) = (c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]), LogEnds::default());
-        c.fence(3);
-        c.bench.run(|planner| planner.unregister_broker(&UnregisterBrokerRequest { broker_id: BrokerId(3) }));
-        [2, 1].into_iter().for_each(|id| c.fence(id));
+        assert!(c.isr(t, &[1, 2]).is_none());
+        [3, 2, 1].into_iter().for_each(|id| c.fence(id));
         (1..=3).for_each(|id| start_uncleanly(&mut c, id, 2));
-        assert_eq!(c.partition(t).last_known_elr, ids(&[1, 2]));
+        assert!(!c.partition(t).last_known_elr.contains(&BrokerId(3)));
         if !is_running {
             c.fence(3);
         }

@@ -202,7 +202,9 @@ impl Rule for LeaveGroupRequest {
 impl Model {
     /// A response lacks this group. It is requested again if the group's first record may be uncommitted.
     pub(super) fn await_new_group(&self, id: &str) -> Verdict {
-        let may_be_new = self.groups.classic.get(id).is_some_and(|group| group.state != State::Stable);
+        // A group that only holds offsets was committed with them.
+        let is_joining = |group: &ClassicGroup| group.state != State::Stable && !(group.members.is_empty() && group.pending.is_empty());
+        let may_be_new = self.groups.classic.get(id).is_some_and(is_joining);
         if may_be_new && self.tolerates(KafkaDefect::NewGroupInvisible) {
             return Err(Rejection::Transient("a new group's record is not committed"));
         }
