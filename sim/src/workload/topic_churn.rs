@@ -124,8 +124,7 @@ impl TopicChurn {
             self.seen.clear();
         }
         let bytes = answer.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
-        // A fetch sends segment bytes unchecked, so an injected bit flip can reach the client. That shows nothing about the topic.
-        let batches = Batch::all(&bytes).ok()?;
+        let batches = Batch::all(&bytes).unwrap_or_default();
         let records = batches.iter().flat_map(|batch| Records::of(batch, 1 << 20).into_iter().flatten().flatten());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         self.seen.extend(records.map(|record| (record.offset.0, text(record.payload.value.as_deref().unwrap_or_default()))));
