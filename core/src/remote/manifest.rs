@@ -1,6 +1,6 @@
 //! A partition's manifest: its log start offset and its remote segments.
 //!
-//! Segments never overlap. The first may begin below `start`. They are contiguous, unless records were lost before their upload.
+//! Segments never overlap. The first may begin below `start`. They are contiguous, unless records were deleted or lost before their upload.
 
 use super::layout::{PartitionDir, SegmentName, sequences};
 use super::{RemoteOp, RemoteOutcome, seal, unseal};

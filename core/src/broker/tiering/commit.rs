@@ -152,12 +152,16 @@ impl Tiering {
             manifest.truncate(at);
         }
         // A replica may delete records before it learns that the topic is tiered, and after another has written the first manifest.
-        let is_empty = manifest.start() == manifest.end() && Some(origin) == altered_here;
-        let start = if is_empty { log.start() } else { Offset::ZERO };
-        if manifest.end() < start {
-            cx.warn(format!("{}: offsets {} to {start} were deleted before they were uploaded", log.name(), manifest.end()));
-        } else if manifest.end() < log.start() {
-            cx.error(format!("{}: offsets {} to {} are neither local nor in the bucket", log.name(), manifest.end(), log.start()));
+        // A bucket that was rolled back looks the same, so uploaded records stay, and the gap after them is skipped.
+        let is_altered = Some(origin) == altered_here;
+        let start = if is_altered && manifest.start() == manifest.end() { log.start() } else { Offset::ZERO };
+        if manifest.end() < log.start() {
+            let gap = format!("{}: offsets {} to {} are neither local nor in the bucket", log.name(), manifest.end(), log.start());
+            if is_altered {
+                cx.warn(format!("{gap}, which is expected only if they were deleted before the topic was tiered"));
+            } else {
+                cx.error(gap);
+            }
         }
         replicas.set_manifest(cx, id, dir, manifest);
         // Retention must free space in a bucket that takes no more segments.

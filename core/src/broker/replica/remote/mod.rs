@@ -88,7 +88,7 @@ pub(crate) enum RemoteRead<'a> {
     Cached(CachedBlock<'a>),
     /// The manifest or the block is not here yet. `request_remote` starts the download.
     Pending,
-    /// The records up to the local start were lost before their upload.
+    /// The records up to the local start were deleted or lost before their upload.
     Gap,
 }
 
