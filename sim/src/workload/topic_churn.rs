@@ -124,7 +124,14 @@ impl TopicChurn {
             self.seen.clear();
         }
         let bytes = answer.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
-        let batches = Batch::all(&bytes).unwrap_or_default();
+        let batches = match Batch::all(&bytes) {
+            Ok(batches) => batches,
+            Err(_) if self.book.borrow().rots => return None,
+            Err(bad) => {
+                self.violation(format!("a consumer received a corrupt batch [{bad}]"));
+                return None;
+            }
+        };
         let records = batches.iter().flat_map(|batch| Records::of(batch, 1 << 20).into_iter().flatten().flatten());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         self.seen.extend(records.map(|record| (record.offset.0, text(record.payload.value.as_deref().unwrap_or_default()))));
