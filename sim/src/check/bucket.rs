@@ -251,7 +251,7 @@ impl Oracle {
     }
 
     fn is_expired(&self, tiers: &Tiers, id: PartitionId, offsets: Range<Offset>) -> bool {
-        let (Some(truth), Some(History { config: Some(config), sizes })) = (self.truths.get(&id), tiers.partitions.get(&id)) else {
+        let (Some(truth), Some(History { config: Some(config), sizes, .. })) = (self.truths.get(&id), tiers.partitions.get(&id)) else {
             return false;
         };
         let remaining: u64 = sizes.range((offsets.end, LeaderEpoch(-1))..).map(|(_, bytes)| u64::from(*bytes)).sum();
