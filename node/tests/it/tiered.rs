@@ -97,12 +97,17 @@ impl Tiered {
 
     /// `ListOffsets`, or `None` for an error.
     fn offset(&self, time: i64) -> Option<i64> {
+        self.offset_within(time, 30_000).ok()
+    }
+
+    fn offset_within(&self, time: i64, timeout_ms: i32) -> Result<i64, ErrorCode> {
         let partitions = vec![ListOffsetsPartition { timestamp: Timestamp(time), ..Default::default() }];
         let topics = vec![ListOffsetsTopic { name: "t".to_owned(), partitions }];
-        let request = Request::ListOffsets(ListOffsetsRequest { replica_id: BrokerId(-1), isolation_level: 0, topics, timeout_ms: 30_000 });
-        let Response::ListOffsets(response) = block_on(ask(&self.address, 11, request)) else { panic!("wrong response type") };
+        let request = Request::ListOffsets(ListOffsetsRequest { replica_id: BrokerId(-1), isolation_level: 0, topics, timeout_ms });
+        let response = block_on(async { tokio::time::timeout(Duration::from_secs(120), ask(&self.address, 11, request)).await });
+        let Ok(Response::ListOffsets(response)) = response else { panic!("unexpected response: {response:?}") };
         let partition = &response.topics[0].partitions[0];
-        (partition.error_code == ErrorCode::NONE).then_some(partition.offset.0)
+        if partition.error_code == ErrorCode::NONE { Ok(partition.offset.0) } else { Err(partition.error_code) }
     }
 
     fn metric(&self, name: &str) -> u64 {

@@ -1,6 +1,6 @@
 //! Tiered storage with a wrong or full bucket, with gaps in a log, and with greedy clients.
 
-use super::{EARLIEST, EARLIEST_LOCAL, LAST_TIERED, LATEST, Tiered, block_on, count_files};
+use super::{EARLIEST, EARLIEST_LOCAL, FIRST_TIME, LAST_TIERED, LATEST, Tiered, block_on, count_files};
 use crate::node::ask;
 use bytes::Bytes;
 use klamm_core::error::ErrorCode;
@@ -42,6 +42,43 @@ fn a_topic_that_was_tiered_later_uploads_nothing_to_a_wrong_bucket() {
     tiered.crash_and_restart();
     tiered.await_only_remote(40);
     tiered.assert_reads("--from-beginning", 0..40);
+}
+
+#[test]
+fn a_gap_after_the_uploaded_records_is_logged_and_deletes_none_of_them() {
+    let mut tiered = Tiered::start("tiered-older-bucket");
+    tiered.run("topic configure t --set remote.storage.enable=false --set remote.log.delete.on.disable=true").unwrap();
+    tiered.run("topic configure t --set remote.storage.enable=true").unwrap();
+    tiered.produce(0..20);
+    tiered.await_only_remote(20);
+    tiered.while_stopped(Signal::TERM, |site| {
+        assert!(Command::new("cp").arg("-a").args([site.path("bucket"), site.path("backup")]).status().unwrap().success());
+    });
+    tiered.produce(20..40);
+    tiered.await_only_remote(40);
+    tiered.while_stopped(Signal::TERM, |site| {
+        std::fs::remove_dir_all(site.path("bucket")).unwrap();
+        std::fs::rename(site.path("backup"), site.path("bucket")).unwrap();
+    });
+
+    tiered.produce(40..50);
+    tiered.await_only_remote(50);
+    let warning = "offsets 20 to 40 are neither local nor in the bucket, which is expected only if";
+    tiered.until("the gap is logged", || tiered.node.output().contains(warning));
+    let offsets: String = (0..20).chain(40..50).map(|offset| format!("{offset}\n")).collect();
+    assert_eq!(tiered.run("consume t --from-beginning -e -f %o"), Ok(offsets));
+}
+
+#[test]
+fn a_search_by_timestamp_in_a_missing_bucket_ends_at_the_timeout_of_its_request() {
+    let mut tiered = Tiered::start("tiered-search-timeout");
+    let settings = std::fs::read_to_string(tiered.site.path("server.properties")).unwrap();
+    tiered.site.write("server.properties", format!("{settings}remote.list.offsets.request.timeout.ms=3600000\n"));
+    tiered.crash_and_restart();
+    tiered.produce(0..20);
+    tiered.await_only_remote(20);
+    std::fs::rename(tiered.site.path("bucket"), tiered.site.path("unmounted")).unwrap();
+    assert_eq!(tiered.offset_within(FIRST_TIME + 5_000, 50), Err(ErrorCode::REQUEST_TIMED_OUT));
 }
 
 #[test]
