@@ -5,6 +5,8 @@
  *   hand-off      One thread for all sockets, which never syncs: each commit goes to another thread and back, as in klamm.
  *                 Otherwise each connection has a thread, which also syncs small commits.
  *   files         A file for each partition, as in Kafka's layout. A commit syncs those that have changed, concurrently.
+ *   journal       Like `files`, but a batch of up to 64 KiB is also written to a journal, which is synced in place of its file, as in klamm.
+ *                 After 48 MiB, those files are synced and the journal is reused.
  *   replicas      Each commit also goes through TCP to two threads, which write and sync files of their own.
  *   no-sync       Nothing is synced.
  *   tls=PEM_FILE  TLS, and a SASL exchange that checks nothing.
@@ -34,7 +36,7 @@
 
 enum { PRODUCE = 0, FETCH = 1, LIST_OFFSETS = 2, METADATA = 3, SASL_HANDSHAKE = 17, API_VERSIONS = 18, INIT_PRODUCER_ID = 22, SASL_AUTHENTICATE = 36 };
 enum { NAME_BYTES = 256, PAGE = 4096, REQUEST_BYTES_MAX = 16 << 20, READ_BYTES = 256 << 10 };
-enum { SMALL_COMMIT_BYTES = 64 << 10, PREWRITE_BYTES = 256 << 10, FOLLOWERS = 2 };
+enum { SMALL_COMMIT_BYTES = 64 << 10, PREWRITE_BYTES = 256 << 10, JOURNAL_BYTES = 48 << 20, FOLLOWERS = 2 };
 enum { BATCH_HEADER_BYTES = 61, RECORD_COUNT_AT = 57, EARLIEST = -2 };
 
 struct buffer { unsigned char *bytes; long size, capacity; };
@@ -43,7 +45,7 @@ struct input { unsigned char *at, *end; };
 struct connection { int socket; SSL *tls; pthread_mutex_t lock; struct buffer received, out; };
 /* `position` counts the bytes of the whole topic, and `at` those of the batch's file. */
 struct batch { long end_offset, position, at, size; };
-struct partition { struct buffer batches; long end_offset, written; int file; bool is_dirty; };
+struct partition { struct buffer batches; long end_offset, written; int file; bool is_dirty, is_journaled; };
 struct follower { int socket, file; };
 /* Requests or responses that wait for a commit. */
 struct waiting { struct connection *connection; struct buffer content; };
@@ -56,6 +58,10 @@ struct topic {
     /* With `files`: the syncs of a commit. With `replicas`: the sockets to the followers. */
     struct aiocb *syncs;
     int followers[FOLLOWERS];
+    /* With `journal`: its file, the batches for its next commit, and where they go. */
+    int journal;
+    struct buffer staged;
+    long journal_position;
     /* Held except during a sync. */
     pthread_mutex_t lock;
     pthread_cond_t is_sync_wanted;
@@ -66,7 +72,7 @@ struct topic {
 };
 
 static int port;
-static bool has_files, has_replicas, has_syncs = true;
+static bool has_files, has_journal, has_replicas, has_syncs = true;
 static SSL_CTX *tls;
 /* With a hand-off, the eventfd that announces a commit to the thread of the sockets. */
 static int committed;
@@ -247,10 +253,24 @@ static void sync_topic(struct topic *topic, long written, int sync_count) {
     for (int i = 0; has_replicas && i < FOLLOWERS; i++) check(recv(topic->followers[i], &(char){0}, 1, 0) == 1, "recv");
 }
 
+/* Returns whether the journal needs a sync. */
+static bool write_journal(struct topic *topic) {
+    long size = topic->staged.size;
+    if (!size) return false;
+    check(pwrite(topic->journal, topic->staged.bytes, size, topic->journal_position) == size, "pwrite");
+    topic->staged.size = 0;
+    if ((topic->journal_position += size) < JOURNAL_BYTES) return true;
+    topic->journal_position = 0;
+    for (struct partition *it = topic->partitions; it < topic->partitions + topic->partition_count; it++)
+        it->is_dirty |= it->is_journaled, it->is_journaled = false;
+    return true;
+}
+
 static void commit(struct topic *topic) {
     long written = topic->written;
     int sync_count = 0;
     if (!has_files) prewrite(topic->file, topic->synced, written, &topic->prewritten);
+    if (write_journal(topic)) topic->syncs[sync_count++] = (struct aiocb){.aio_fildes = topic->journal};
     for (int i = 0; has_files && i < topic->partition_count; i++) {
         if (topic->partitions[i].is_dirty) topic->syncs[sync_count++] = (struct aiocb){.aio_fildes = topic->partitions[i].file};
         topic->partitions[i].is_dirty = false;
@@ -332,7 +352,8 @@ static struct topic *open_topic(const char *name) {
     topic->partition_count = atoi(strrchr(found.gl_pathv[0], '-') + 1);
     check((topic->partitions = calloc(topic->partition_count, sizeof *topic->partitions)), "calloc");
     check((topic->file = open(found.gl_pathv[0], O_RDWR)) >= 0, "open");
-    check((topic->syncs = calloc(topic->partition_count, sizeof *topic->syncs)), "calloc");
+    check((topic->syncs = calloc(topic->partition_count + 1, sizeof *topic->syncs)), "calloc");
+    if (has_journal) topic->journal = create_beside(found.gl_pathv[0], topic->partition_count);
     for (int i = 0; i < topic->partition_count; i++) topic->partitions[i].file = has_files ? create_beside(found.gl_pathv[0], i) : topic->file;
     for (int i = 0; has_replicas && i < FOLLOWERS; i++) topic->followers[i] = start_follower(create_beside(found.gl_pathv[0], 1 + i));
     globfree(&found);
@@ -370,7 +391,9 @@ static void append(struct topic *topic, struct input *in, struct buffer *out) {
     long at = has_files ? partition->written : topic->written;
     *(struct batch *)extend(&partition->batches, sizeof(struct batch)) = (struct batch){partition->end_offset, topic->written, at, size};
     check(pwrite(partition->file, batch, size, at) == size, "pwrite");
-    topic->written += size, partition->written += size, partition->is_dirty = true;
+    topic->written += size, partition->written += size;
+    if (has_journal && size <= SMALL_COMMIT_BYTES) memcpy(extend(&topic->staged, size), batch, size), partition->is_journaled = true;
+    else partition->is_dirty = true;
 }
 
 static void produce(struct topic *topic, struct input *in, struct buffer *out) {
@@ -564,13 +587,14 @@ int main(int argc, char **argv) {
     for (int i = 3; i < argc; i++) {
         if (!strcmp(argv[i], "hand-off")) has_hand_off = true;
         else if (!strcmp(argv[i], "files")) has_files = true;
+        else if (!strcmp(argv[i], "journal")) has_files = has_journal = true;
         else if (!strcmp(argv[i], "replicas")) has_replicas = true;
         else if (!strcmp(argv[i], "no-sync")) has_syncs = false;
         else if (!strncmp(argv[i], "tls=", 4)) use_tls(argv[i] + 4);
         else is_valid = false;
     }
     if (!is_valid || (tls && has_hand_off) || (has_files && (has_replicas || !has_syncs))) {
-        fputs("usage: minimal PORT FOLDER [hand-off | tls=PEM_FILE] [files | [replicas] [no-sync]]\n", stderr);
+        fputs("usage: minimal PORT FOLDER [hand-off | tls=PEM_FILE] [files | journal | [replicas] [no-sync]]\n", stderr);
         return 2;
     }
     signal(SIGPIPE, SIG_IGN);

@@ -16,9 +16,9 @@ from .tools import HERE, compiled
 
 FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL = "fsync", "page-cache", "old", "kafka", "minimal"
 # Options of minimal.c.
-HAND_OFF, FILES, NO_SYNC = "hand-off", "files", "no-sync"
+HAND_OFF, FILES, JOURNAL, NO_SYNC = "hand-off", "files", "journal", "no-sync"
 # The cluster sizes at which each is measured.
-MINIMAL_PEERS = {MINIMAL: (1, 3), HAND_OFF: (1,), FILES: (1,), NO_SYNC: (3,)}
+MINIMAL_PEERS = {MINIMAL: (1, 3), HAND_OFF: (1,), FILES: (1,), JOURNAL: (1,), NO_SYNC: (3,)}
 # In the order of the report.
 TITLES = {
     FSYNC: "klamm (default, fsync)",
@@ -28,6 +28,7 @@ TITLES = {
     MINIMAL: "minimal.c",
     HAND_OFF: "minimal.c, hand-off",
     FILES: "minimal.c, files",
+    JOURNAL: "minimal.c, journal",
     NO_SYNC: "minimal.c, no sync",
 }
 PARTITIONS, WIDE_PARTITIONS = 6, 1000
