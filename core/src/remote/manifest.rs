@@ -1,6 +1,6 @@
 //! A partition's manifest: its log start offset and its remote segments.
 //!
-//! Segments never overlap. The first may begin below `start`. They are contiguous, unless records were deleted or lost before their upload.
+//! Segments never overlap. The first may begin below `start`. They are contiguous, unless records were lost before their upload.
 
 use super::layout::{PartitionDir, SegmentName, sequences};
 use super::{RemoteOp, RemoteOutcome, seal, unseal};
@@ -10,6 +10,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use std::collections::VecDeque;
 
 const MAGIC: &[u8; 4] = b"KLM1";
+const PROVISIONAL_MAGIC: &[u8; 4] = b"KLP1";
 const HEADER_BYTES: usize = 8 + 8 + 4 + 4 + 8 + 8 + 8 + 4;
 const ENTRY_BYTES: usize = 8 + 8 + 8 + 4 + 4 + 4 + 8 + 4 + 4;
 /// A manifest with at most this many segments is never the base of another.
@@ -78,6 +79,8 @@ struct Header {
     start: Offset,
     end: Offset,
     base: Option<Base>,
+    /// A replica may have deleted records beyond `end` before it learned that the topic is tiered.
+    is_provisional: bool,
 }
 
 /// The next manifest, while it is being committed.
@@ -115,8 +118,21 @@ impl Manifest {
     #[must_use]
     pub fn empty(start: Offset) -> Self {
         let none = LeaderEpoch(-1);
-        let header = Header { sequence: 0, term: 0, leader_epoch: none, data_epoch: none, start, end: start, base: None };
+        let header =
+            Header { sequence: 0, term: 0, leader_epoch: none, data_epoch: none, start, end: start, base: None, is_provisional: false };
         Self { header, segments: VecDeque::new(), bytes: 0 }
+    }
+
+    /// Like `empty`, for a topic that was tiered after its creation.
+    pub(crate) fn provisional(start: Offset) -> Self {
+        let empty = Self::empty(start);
+        Self { header: Header { is_provisional: true, ..empty.header }, ..empty }
+    }
+
+    /// The log start offset, for a leader whose local log starts at `local_start`. If that is beyond a provisional manifest, the records below it
+    /// were deleted, and a replica that had missed the deletion has uploaded some of them.
+    pub(crate) fn start_with(&self, local_start: Offset) -> Offset {
+        if self.header.is_provisional && self.end() < local_start { local_start } else { self.start() }
     }
 
     /// The log start offset.
@@ -164,7 +180,7 @@ impl Manifest {
     /// The operation that creates its first copy in another folder.
     #[must_use]
     pub fn copy_to(&self, dir: PartitionDir) -> RemoteOp {
-        self.encode(Header { sequence: self.header.sequence + 1, base: None, ..self.header }, Vec::new()).put(dir)
+        self.encode(Header { sequence: self.header.sequence + 1, base: None, is_provisional: false, ..self.header }, Vec::new()).put(dir)
     }
 
     pub(crate) fn term(&self) -> u64 {
@@ -186,7 +202,8 @@ impl Manifest {
             self.bytes -= u64::from(segment.bytes);
         }
         self.segments.back_mut().into_iter().for_each(|last| last.end = last.end.min(end));
-        self.header = Header { start: self.header.start.min(end), end, base: None, ..self.header };
+        // A replica may have deleted its copy of the forgotten records because they were uploaded.
+        self.header = Header { start: self.header.start.min(end), end, base: None, is_provisional: false, ..self.header };
     }
 
     /// The update that fences all earlier writers, and raises the log start offset.
@@ -194,9 +211,10 @@ impl Manifest {
         self.extend(Header { term: self.header.sequence + 1, leader_epoch, ..self.header }, start, Vec::new())
     }
 
-    /// The update that adds segments and raises the log start offset.
-    pub(crate) fn update(&self, start: Offset, added: Vec<RemoteSegment>) -> Update {
-        self.extend(self.header, start, added)
+    /// The update that adds segments and raises the log start offset. It is not provisional if it reaches `deletable`.
+    pub(crate) fn update(&self, start: Offset, added: Vec<RemoteSegment>, deletable: Offset) -> Update {
+        let is_provisional = self.header.is_provisional && added.last().map_or(self.end(), |last| last.end) < deletable;
+        self.extend(Header { is_provisional, ..self.header }, start, added)
     }
 
     fn extend(&self, before: Header, start: Offset, added: Vec<RemoteSegment>) -> Update {
@@ -212,7 +230,7 @@ impl Manifest {
             base.end > header.start && self.segments_from(base.end).count() + added.len() <= SHORT.max(self.segments.len().isqrt())
         };
         header.base = header.base.filter(is_useful);
-        let mut out = BytesMut::from(&MAGIC[..]);
+        let mut out = BytesMut::from(&magic(header.is_provisional)[..]);
         out.put_u64(header.sequence);
         out.put_u64(header.term);
         out.put_i32(header.leader_epoch.0);
@@ -262,7 +280,8 @@ impl Manifest {
 
     /// Reads one object. If it has a base, the segments and the end of that are missing.
     fn decode(sequence: u64, content: &[u8]) -> Result<Self, String> {
-        let (mut fields, entries) = unseal(content, MAGIC)?.split_at_checked(HEADER_BYTES).ok_or("it is incomplete")?;
+        let is_provisional = content.starts_with(PROVISIONAL_MAGIC);
+        let (mut fields, entries) = unseal(content, magic(is_provisional))?.split_at_checked(HEADER_BYTES).ok_or("it is incomplete")?;
         let header = Header {
             sequence: fields.get_u64(),
             term: fields.get_u64(),
@@ -271,6 +290,7 @@ impl Manifest {
             start: Offset(fields.get_i64()),
             end: Offset(fields.get_i64()),
             base: Some(Base { sequence: fields.get_u64(), crc: fields.get_u32(), end: Offset::UNKNOWN }).filter(|base| base.sequence > 0),
+            is_provisional,
         };
         if header.sequence != sequence || !entries.len().is_multiple_of(ENTRY_BYTES) || !(Offset::ZERO..=header.end).contains(&header.start)
         {
@@ -279,6 +299,10 @@ impl Manifest {
         let segments: VecDeque<_> = entries.chunks_exact(ENTRY_BYTES).map(RemoteSegment::decode).collect();
         Ok(Self { header, bytes: segments.iter().map(|segment| u64::from(segment.bytes)).sum(), segments })
     }
+}
+
+fn magic(is_provisional: bool) -> &'static [u8; 4] {
+    if is_provisional { PROVISIONAL_MAGIC } else { MAGIC }
 }
 
 fn stored_crc(content: &[u8]) -> u32 {

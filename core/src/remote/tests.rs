@@ -65,7 +65,7 @@ fn segment(base: Offset, offsets: i64, name: SegmentName) -> RemoteSegment {
 fn appended(count: u32, offsets: i64) -> (Folder, Manifest, usize) {
     let (mut folder, mut manifest, mut written) = (Folder::default(), Manifest::empty(Offset::ZERO), 0);
     for number in 0..count {
-        let update = manifest.update(Offset::ZERO, vec![segment(manifest.end(), offsets, SegmentName { number, ..NAME })]);
+        let update = manifest.update(Offset::ZERO, vec![segment(manifest.end(), offsets, SegmentName { number, ..NAME })], Offset::ZERO);
         written += folder.put(update.put(dir()));
         manifest.apply(update);
         folder.prune(&manifest);
@@ -143,7 +143,7 @@ fn a_manifest_loads_as_it_was_committed() {
                     next_number += 1;
                 }
                 let start = Offset(if rng.random_ratio(1, 15) { rng.random_range(0..model.end.0 + 10) } else { 0 });
-                (manifest.update(start, added.clone()), model.update(start, &added))
+                (manifest.update(start, added.clone(), Offset::ZERO), model.update(start, &added))
             };
             folder.put(update.put(dir()));
             assert_eq!(manifest.apply(update), dropped, "seed {seed}, step {step}");
@@ -180,12 +180,33 @@ fn a_copy_needs_no_base_and_its_next_term_is_higher() {
 fn the_data_epoch_rises_only_with_the_end() {
     let mut manifest = Manifest::empty(Offset(5));
     manifest.apply(manifest.claim(LeaderEpoch(3), Offset::ZERO));
-    manifest.apply(manifest.update(Offset::ZERO, vec![segment(Offset(5), 4, NAME)]));
+    manifest.apply(manifest.update(Offset::ZERO, vec![segment(Offset(5), 4, NAME)], Offset::ZERO));
     manifest.apply(manifest.claim(LeaderEpoch(8), Offset::ZERO));
-    manifest.apply(manifest.update(Offset(7), Vec::new()));
+    manifest.apply(manifest.update(Offset(7), Vec::new(), Offset::ZERO));
     assert_eq!((manifest.start(), manifest.data_epoch()), (Offset(7), LeaderEpoch(3)));
-    manifest.apply(manifest.update(Offset(10), Vec::new()));
+    manifest.apply(manifest.update(Offset(10), Vec::new(), Offset::ZERO));
     assert_eq!((manifest.end(), manifest.data_epoch()), (Offset(10), LeaderEpoch(8)));
+}
+
+#[test]
+fn a_local_start_overrides_a_manifest_only_until_that_has_all_that_may_have_been_deleted() {
+    let (mut folder, mut manifest) = (Folder::default(), Manifest::provisional(Offset::ZERO));
+    let mut upload = |number| {
+        let update = manifest.update(Offset::ZERO, vec![segment(manifest.end(), 50, SegmentName { number, ..NAME })], Offset(100));
+        folder.put(update.put(dir()));
+        manifest.apply(update);
+        folder.load().unwrap().unwrap()
+    };
+    let (mut provisional, settled) = (upload(0), upload(1));
+    assert_eq!([50, 51].map(|local| provisional.start_with(Offset(local)).0), [0, 51]);
+    assert_eq!(settled.start_with(Offset(150)), Offset::ZERO);
+
+    let mut truncated = provisional.clone();
+    truncated.truncate(Offset(20));
+    assert_eq!(truncated.start_with(Offset(50)), Offset::ZERO);
+
+    assert_eq!(provisional.apply(provisional.claim(LeaderEpoch(3), Offset(86))), [NAME]);
+    assert_eq!([86, 90].map(|local| provisional.start_with(Offset(local)).0), [86, 90]);
 }
 
 #[test]

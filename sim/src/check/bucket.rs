@@ -63,8 +63,6 @@ struct History {
     config: Option<TopicConfig>,
     /// The size of each batch that any replica has had. Retention also counts those that are not committed.
     sizes: SortedMap<(Offset, LeaderEpoch), u32>,
-    /// The highest log start offset that a leader has set while it knew of no tiering.
-    untiered_start: Offset,
 }
 
 /// The partition and the rest of a key.
@@ -140,13 +138,6 @@ impl Oracle {
         *known = below.max(*known);
     }
 
-    /// Retention or DeleteRecords has moved the start of a leader's local log.
-    pub(super) fn on_local_deletion(&mut self, view: View<'_>, partition: &Partition, start: Offset) {
-        let Some(tiers) = self.tiers.as_mut().filter(|_| view.image().remote_id(&partition.topic).is_none()) else { return };
-        let history = tiers.partitions.entry(partition.id).or_default();
-        history.untiered_start = history.untiered_start.max(start);
-    }
-
     pub(super) fn on_tiered_append(&mut self, partition: &Partition, batches: &[Batch]) {
         let Some(tiers) = self.tiers.as_mut().filter(|_| !partition.topic.starts_with("__")) else { return };
         let history = tiers.partitions.entry(partition.id).or_default();
@@ -206,12 +197,10 @@ impl Oracle {
         let first = || Folder { id, manifest: Manifest::empty(manifest.start()), verified: SortedSet::new(), batches: SortedMap::new() };
         let folder = tiers.folders.entry(key).or_insert_with(first);
         let before = std::mem::replace(&mut folder.manifest, manifest.clone());
-        // A replica that missed a deletion may upload some of the deleted records, and the next leader then lacks the rest.
-        let deleted_below = tiers.partitions.get(&id).map_or(Offset::ZERO, |history| history.untiered_start);
         let mut next = None;
         for segment in manifest.segments() {
             let expected = next.replace(segment.end).unwrap_or(manifest.start().min(segment.base));
-            if segment.base < expected || (segment.base > expected.max(deleted_below) && !may_lose) {
+            if segment.base < expected || (segment.base > expected && !may_lose) {
                 return Err(format!("a segment begins at offset {}, but the records before it end at {expected}", segment.base));
             }
             for batch in if folder.verified.insert(segment.name) { batches_of(objects, dir, segment)? } else { Vec::new() } {
@@ -251,7 +240,7 @@ impl Oracle {
     }
 
     fn is_expired(&self, tiers: &Tiers, id: PartitionId, offsets: Range<Offset>) -> bool {
-        let (Some(truth), Some(History { config: Some(config), sizes, .. })) = (self.truths.get(&id), tiers.partitions.get(&id)) else {
+        let (Some(truth), Some(History { config: Some(config), sizes })) = (self.truths.get(&id), tiers.partitions.get(&id)) else {
             return false;
         };
         let remaining: u64 = sizes.range((offsets.end, LeaderEpoch(-1))..).map(|(_, bytes)| u64::from(*bytes)).sum();

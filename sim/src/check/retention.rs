@@ -59,11 +59,7 @@ impl Oracle {
         let requested = seen.deletions.get(&(partition.topic.to_string(), id.index)).copied().unwrap_or_default();
         // The leader may not know yet that its topic was deleted, or is no longer tiered.
         let is_outdated = view.image().remote_id(&partition.topic).is_some_and(|it| Some(it) != self.newest.1.remote_id(&partition.topic));
-        if start <= requested {
-            self.on_local_deletion(view, partition, start);
-            return Ok(());
-        }
-        if start <= self.uploaded(id) || is_outdated {
+        if start <= requested || start <= self.uploaded(id) || is_outdated {
             return Ok(());
         }
         if &*partition.topic == SHARE_STATE {
@@ -72,7 +68,6 @@ impl Oracle {
         let keys = self.truths.get(&id).and_then(|truth| truth.keys.as_ref());
         if is_expired(replica, keys, requested.max(replica.start)..start, &partition.config, view.wall()) {
             self.features.on_retention(view.image(), id);
-            self.on_local_deletion(view, partition, start);
             return Ok(());
         }
         Err(format!("the log start offset moved from {} to {start}, which neither retention nor DeleteRecords allows", replica.start))

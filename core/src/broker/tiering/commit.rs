@@ -66,7 +66,9 @@ impl Tiering {
             } else if let Some(manifest) = replicas.manifest(id).filter(|_| writer.has_update(replicas, id)) {
                 writer.state = State::Committing;
                 let (start, complete) = (replicas.wanted_start(id).unwrap_or_default(), writer.uploads.iter().take_while(|it| it.1));
-                let update = manifest.update(start, complete.map(|(segment, _)| *segment).collect());
+                // Earlier leaders deleted only records that were committed before this epoch.
+                let deletable = replicas.leader(id).map_or(Offset(i64::MAX), |leader| leader.epoch_start);
+                let update = manifest.update(start, complete.map(|(segment, _)| *segment).collect(), deletable);
                 if mutant!(ObjectsDeletedEarly) {
                     let keys = manifest.segments().iter().take_while(|it| it.end <= start).map(|it| writer.dir.segment(it.name)).collect();
                     self.deletions.insert(cx.remote(RemoteOp::Delete { keys }), ());
@@ -138,7 +140,13 @@ impl Tiering {
                 ));
             }
             Some(manifest) => manifest,
-            None if log.start() == Offset::ZERO || Some(origin) == altered_here => Manifest::empty(log.start()),
+            None if log.start() == Offset::ZERO || Some(origin) == altered_here => {
+                if matches!(origin, Origin::Altered { .. }) {
+                    Manifest::provisional(log.start())
+                } else {
+                    Manifest::empty(log.start())
+                }
+            }
             None => {
                 return Err(format!(
                     "{} is empty, but should list the offsets below {}: check that remote.log.storage.url names the right bucket",
@@ -151,17 +159,11 @@ impl Tiering {
             cx.warn(format!("{}: replacing the uploaded records from offset {at} to {} with newer local ones", log.name(), manifest.end()));
             manifest.truncate(at);
         }
-        // A replica may delete records before it learns that the topic is tiered, and after another has written the first manifest.
-        // A bucket that was rolled back looks the same, so uploaded records stay, and the gap after them is skipped.
-        let is_altered = Some(origin) == altered_here;
-        let start = if is_altered && manifest.start() == manifest.end() { log.start() } else { Offset::ZERO };
-        if manifest.end() < log.start() {
-            let gap = format!("{}: offsets {} to {} are neither local nor in the bucket", log.name(), manifest.end(), log.start());
-            if is_altered {
-                cx.warn(format!("{gap}, which is expected only if they were deleted before the topic was tiered"));
-            } else {
-                cx.error(gap);
-            }
+        let start = manifest.start_with(log.start());
+        if manifest.end() < start {
+            cx.warn(format!("{}: offsets {} to {start} were deleted before they were uploaded", log.name(), manifest.end()));
+        } else if manifest.end() < log.start() {
+            cx.error(format!("{}: offsets {} to {} are neither local nor in the bucket", log.name(), manifest.end(), log.start()));
         }
         replicas.set_manifest(cx, id, dir, manifest);
         // Retention must free space in a bucket that takes no more segments.

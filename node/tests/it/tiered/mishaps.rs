@@ -63,8 +63,7 @@ fn a_gap_after_the_uploaded_records_is_logged_and_deletes_none_of_them() {
 
     tiered.produce(40..50);
     tiered.await_only_remote(50);
-    let warning = "offsets 20 to 40 are neither local nor in the bucket, which is expected only if";
-    tiered.until("the gap is logged", || tiered.node.output().contains(warning));
+    tiered.until("the gap is logged", || tiered.node.output().contains("offsets 20 to 40 are neither local nor in the bucket"));
     let offsets: String = (0..20).chain(40..50).map(|offset| format!("{offset}\n")).collect();
     assert_eq!(tiered.run("consume t --from-beginning -e -f %o"), Ok(offsets));
 }

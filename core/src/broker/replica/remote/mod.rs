@@ -88,7 +88,7 @@ pub(crate) enum RemoteRead<'a> {
     Cached(CachedBlock<'a>),
     /// The manifest or the block is not here yet. `request_remote` starts the download.
     Pending,
-    /// The records up to the local start were deleted or lost before their upload.
+    /// The records up to the local start were lost before their upload.
     Gap,
 }
 
@@ -169,7 +169,7 @@ impl ReplicaManager {
         if log.start() == Offset::ZERO || self.tiered_topic(id).is_none() {
             return Some(log.start());
         }
-        self.manifest(id).map(|manifest| manifest.start().min(log.start()))
+        self.manifest(id).map(|manifest| manifest.start_with(log.start()).min(log.start()))
     }
 
     /// Where an empty follower starts: it skips what is uploaded (KIP-1023), unless the topic keeps all records locally.
