@@ -7,12 +7,14 @@ from pathlib import Path
 
 from . import client, disk
 from .client import JAVA, KIB, LARGE_QUEUE, LINGER_0, NO_STICKY_PARTITION
-from .peers import KAFKA, MINIMAL_PEERS, WIDE_PARTITIONS, Peer
+from .peers import FILES, JOURNAL, KAFKA, MINIMAL_PEERS, WIDE_PARTITIONS, Peer
 from .results import Figures, Results, progress
 
 RATE = 2000
 WIDE_TOPIC = "wide"
 PRODUCE_1_KIB = "produce 1 KiB"
+# The layouts of minimal.c for many partitions. They take part in one case.
+WIDE_LAYOUTS = (FILES, JOURNAL)
 # The methods of floor.c.
 APPENDS = {"sync": "page cache", "writeback": "page cache, early writeback", "direct": "direct I/O", "uring": "direct I/O with io_uring"}
 # Six of them fill one request of the Java producer. Its default is 16 KiB.
@@ -61,7 +63,10 @@ def record(results: Results, case: str, peer: Peer, measure: Callable[[], Figure
 
 def throughput(results: Results, peer: Peer, label: str, records: int, size: int) -> None:
     with peer.topic("throughput") as topic:
-        if record(results, f"produce {label}", peer, partial(client.produce, peer, topic, records, size)):
+        if (
+            record(results, f"produce {label}", peer, partial(client.produce, peer, topic, records, size))
+            and peer.name not in MINIMAL_PEERS
+        ):
             record(results, f"consume {label}", peer, partial(client.consume, peer, topic, records))
             if size < KIB:
                 record(results, f"consume {label}, large queue", peer, partial(client.consume, peer, topic, records, *LARGE_QUEUE))
@@ -83,6 +88,7 @@ def disk_alone(results: Results, folder: Path, nodes: int, sizes: Sizes) -> None
 
 def narrow_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
     disk_alone(results, Path(peers[0].folder), peers[0].count, sizes)
+    peers = [peer for peer in peers if peer.name not in WIDE_LAYOUTS]
     for peer in peers:
         throughput(results, peer, "100 B", sizes.records_100_b, 100)
     for peer in peers:
@@ -99,10 +105,10 @@ def narrow_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
 
 
 def wide_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
-    for peer in peers:
+    for peer in (peer for peer in peers if peer.name not in MINIMAL_PEERS):
         latency(results, f"end to end, {WIDE_PARTITIONS:,} partitions", peer, WIDE_TOPIC, sizes)
         peer.settle()
-    for peer in peers:
+    for peer in (peer for peer in peers if peer.name not in MINIMAL_PEERS or peer.name in WIDE_LAYOUTS):
         measure = partial(client.produce, peer, WIDE_TOPIC, sizes.records_wide, KIB, NO_STICKY_PARTITION)
         record(results, f"{PRODUCE_1_KIB}, {WIDE_PARTITIONS:,} partitions", peer, measure)
         peer.settle()

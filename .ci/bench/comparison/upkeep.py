@@ -11,7 +11,7 @@ from harness import TOPIC_RESOURCE, require, retry
 
 from . import client, disk, usage
 from .client import KIB, LINGER_0
-from .load import RATE
+from .load import RATE, WIDE_LAYOUTS
 from .peers import FSYNC, KAFKA, Peer
 from .results import Figures, Results
 
@@ -71,7 +71,7 @@ def system_calls(peer: Peer, seconds: float) -> Figures:
 
 def run(results: Results, peers: Sequence[Peer], quick: bool) -> None:
     keys, sizes = (300_000, (1e8,)) if quick else (12_000_000, (1e9, 4e9))
-    for peer in peers:
+    for peer in (peer for peer in peers if peer.name not in WIDE_LAYOUTS):
         results.record("upkeep", "end to end", peer.name, peer.count, partial(system_calls, peer, 1 if quick else 5))
         if peer.name in (FSYNC, KAFKA):
             results.record("upkeep", f"compaction of {keys:,} keys", peer.name, peer.count, partial(compaction, peer, keys))
