@@ -87,6 +87,18 @@ fn format_version_7_opens_whole() {
     }
 }
 
+/// Its provisional manifest lists records that were deleted, and ends before the local log starts.
+#[test]
+fn format_version_8_opens_without_a_gap() {
+    let site = Site::new("format-8", "");
+    let url = format!("file://{}", site.path("bucket").display());
+    site.write("server.properties", format!("{}remote.log.storage.url={url}", recorded("format-8/server.properties")));
+    site.run(Command::new("tar").arg("-xzf").arg(path("format-8/data.tar.gz"))).expect("tar extracts the fixture");
+    let mut node = site.serve();
+    let consumed = klamm(&site, &format!("consume orders --from-beginning -e -f %o=%v -b {}", node.address()), "");
+    assert_eq!(consumed, Ok((1900..2000).map(|offset| format!("{offset}=record-{offset:030}\n")).collect()));
+}
+
 #[test]
 fn a_directory_of_kafka_3_9_is_taken_over() {
     assert_serves_kafkas_data("kafka-3.9", "last written by Apache Kafka");
