@@ -129,6 +129,11 @@ impl Manifest {
         Self { header: Header { is_provisional: true, ..empty.header }, ..empty }
     }
 
+    /// Ends the provisional state, with the next commit also in the bucket.
+    pub(crate) fn confirm(&mut self) {
+        self.header.is_provisional = false;
+    }
+
     /// The log start offset, for a leader whose local log starts at `local_start`. If that is beyond a provisional manifest, the records below it
     /// were deleted, and a replica that had missed the deletion has uploaded some of them.
     pub(crate) fn start_with(&self, local_start: Offset) -> Offset {

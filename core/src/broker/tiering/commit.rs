@@ -66,7 +66,7 @@ impl Tiering {
             } else if let Some(manifest) = replicas.manifest(id).filter(|_| writer.has_update(replicas, id)) {
                 writer.state = State::Committing;
                 let (start, complete) = (replicas.wanted_start(id).unwrap_or_default(), writer.uploads.iter().take_while(|it| it.1));
-                // Earlier leaders deleted only records that were committed before this epoch.
+                // After a clean election, earlier leaders have deleted only records from before this epoch.
                 let deletable = replicas.leader(id).map_or(Offset(i64::MAX), |leader| leader.epoch_start);
                 let update = manifest.update(start, complete.map(|(segment, _)| *segment).collect(), deletable);
                 if mutant!(ObjectsDeletedEarly) {
@@ -140,13 +140,7 @@ impl Tiering {
                 ));
             }
             Some(manifest) => manifest,
-            None if log.start() == Offset::ZERO || Some(origin) == altered_here => {
-                if matches!(origin, Origin::Altered { .. }) {
-                    Manifest::provisional(log.start())
-                } else {
-                    Manifest::empty(log.start())
-                }
-            }
+            None if log.start() == Offset::ZERO || Some(origin) == altered_here => Manifest::provisional(log.start()),
             None => {
                 return Err(format!(
                     "{} is empty, but should list the offsets below {}: check that remote.log.storage.url names the right bucket",
@@ -155,13 +149,21 @@ impl Tiering {
                 ));
             }
         };
+        // If two buckets could give up records, a change of the URL and back might delete them from both.
+        if Some(origin) != altered_here {
+            manifest.confirm();
+        }
         if let Relation::Diverges(at) = relate(log, &manifest) {
             cx.warn(format!("{}: replacing the uploaded records from offset {at} to {} with newer local ones", log.name(), manifest.end()));
             manifest.truncate(at);
         }
         let start = manifest.start_with(log.start());
         if manifest.end() < start {
-            cx.warn(format!("{}: offsets {} to {start} were deleted before they were uploaded", log.name(), manifest.end()));
+            cx.warn(format!(
+                "{}: the log now starts at {start}, because offsets {} to {start} were not uploaded to this bucket",
+                log.name(),
+                manifest.end()
+            ));
         } else if manifest.end() < log.start() {
             cx.error(format!("{}: offsets {} to {} are neither local nor in the bucket", log.name(), manifest.end(), log.start()));
         }

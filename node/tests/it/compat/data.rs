@@ -87,16 +87,22 @@ fn format_version_7_opens_whole() {
     }
 }
 
-/// Its provisional manifest lists records that were deleted, and ends before the local log starts.
+/// Its provisional manifest ends before the local log starts. The uploaded records count as deleted only under the URL with which tiering was enabled.
 #[test]
-fn format_version_8_opens_without_a_gap() {
-    let site = Site::new("format-8", "");
-    let url = format!("file://{}", site.path("bucket").display());
-    site.write("server.properties", format!("{}remote.log.storage.url={url}", recorded("format-8/server.properties")));
-    site.run(Command::new("tar").arg("-xzf").arg(path("format-8/data.tar.gz"))).expect("tar extracts the fixture");
-    let mut node = site.serve();
-    let consumed = klamm(&site, &format!("consume orders --from-beginning -e -f %o=%v -b {}", node.address()), "");
-    assert_eq!(consumed, Ok((1900..2000).map(|offset| format!("{offset}=record-{offset:030}\n")).collect()));
+fn format_version_8_opens_whole() {
+    for (is_moved, uploaded) in [(false, 0..0), (true, 0..18)] {
+        let site = Site::new("format-8", recorded("format-8/server.properties"));
+        if is_moved {
+            site.write(
+                "server.properties",
+                recorded("format-8/server.properties").replace("/proc/self/cwd/bucket", &site.path("bucket").to_string_lossy()),
+            );
+        }
+        site.run(Command::new("tar").arg("-xzf").arg(path("format-8/data.tar.gz"))).expect("tar extracts the fixture");
+        let mut node = site.serve();
+        let consumed = klamm(&site, &format!("consume orders --from-beginning -e -f %o=%v -b {}", node.address()), "");
+        assert_eq!(consumed, Ok(uploaded.chain(1900..2000).map(|offset| format!("{offset}=record-{offset:030}\n")).collect()));
+    }
 }
 
 #[test]
