@@ -12,11 +12,11 @@
 The peer `minimal` is minimal.c: the least that a broker must do to sync each record, on one or three replicas, before it acknowledges it.
 The peers `hand-off`, `files`, `journal` and `no-sync` are that program with one of its options.
 
-The peers of one cluster size start once and are warmed up, Kafka for about a minute. Only one is under load at a time. Latency counts
-from a record's intended send time. A case that loses or fails a record is reported as a failure, and the exit code is then 1.
+The peers of one cluster size start once and are warmed up, Kafka until its JIT compilers are nearly idle. Only one is under load at a time.
+Latency counts from a record's intended send time. A case that loses or fails a record is a failure, and the exit code is then 1.
 
 Results are appended to OUT/results.jsonl, so a second run with the same OUT adds rounds. The report goes to stdout and the plot to OUT.
-The nodes' data is kept under TMPDIR, which must be on the disk to be measured and have about 20 GB free.
+The nodes' data is kept under TMPDIR, which must be on the disk to be measured and have about 40 GB free.
 """
 
 import argparse
@@ -98,7 +98,7 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
             binary, port = options.old if name == OLD else options.klamm, options.port + PORTS_PER_PEER * index
             clusters.append(stack.enter_context(peers.running(name, binary, folder / f"{name}-{nodes}", port, nodes, options.out / "logs")))
         for peer in clusters:
-            load.warm_up(peer, options.quick)
+            load.warm_up(peer, sizes, options.quick)
         for _ in rounds:
             load.narrow_round(results, clusters, sizes)
         for _ in range(options.rounds if "mixed" in options.part else 0):

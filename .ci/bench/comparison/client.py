@@ -27,6 +27,7 @@ LARGE_QUEUE = ("queued.min.messages=10000000", "queued.max.messages.kbytes=20000
 # How long after the last intended send time a saturated peer may take to deliver all records.
 DRAIN_SECONDS = 30
 RECORD_OVERHEAD_BYTES = 12
+JIT_THREADS = ("C1 Compiler", "C2 Compiler")
 
 
 class Generator:
@@ -61,6 +62,7 @@ class Generator:
         broker_cpu, millions = after.cpu_seconds - before.cpu_seconds, result["records"] / 1e6
         other_cpu = after.machine_seconds - before.machine_seconds - broker_cpu - result["cpu_seconds"]
         machine_seconds = (after.time - before.time) * (os.cpu_count() or 1)
+        threads = after.thread_shares(before)
         return {
             "records": result["records"],
             "seconds": result["seconds"],
@@ -71,7 +73,8 @@ class Generator:
             "other_load": max(0, other_cpu) / machine_seconds,
             "steal_percent": 100 * (after.steal_seconds - before.steal_seconds) / machine_seconds,
             "switches_per_record": after.switches_since(before) / result["records"],
-            "threads": after.thread_shares(before),
+            "threads": threads,
+            "jit_percent": 100 * sum(share for name, share in threads.items() if name.startswith(JIT_THREADS)),
         }
 
 

@@ -1,5 +1,6 @@
 """The `load` part: throughput, CPU and latency on 6 and on 1,000 partitions. Also the warm-up of all parts."""
 
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -19,6 +20,8 @@ WIDE_LAYOUTS = (FILES, JOURNAL)
 APPENDS = {"sync": "page cache", "writeback": "page cache, early writeback", "direct": "direct I/O", "uring": "direct I/O with io_uring"}
 # Six of them fill one request of the Java producer. Its default is 16 KiB.
 LARGE_BATCHES = "batch.size=170000"
+# Kafka is warm when its JIT compilers use at most this share of its CPU time. No load is repeated for longer than the limit.
+WARM_JIT_PERCENT, WARM_UP_LIMIT_SECONDS = 5, 60
 
 
 @dataclass(frozen=True)
@@ -30,30 +33,50 @@ class Sizes:
     seconds: float = 6
 
 
-# By number of nodes. Each produce case takes a few seconds on two cores.
-SIZES = {1: Sizes(3_000_000, 1_000_000, 300_000), 3: Sizes(2_000_000, 400_000, 150_000)}
+# By number of nodes. Each produce case takes a few seconds on two fast cores.
+SIZES = {1: Sizes(8_000_000, 2_500_000, 1_000_000), 3: Sizes(4_000_000, 800_000, 400_000)}
 QUICK = Sizes(100_000, 20_000, 5000, warmup_seconds=0.25, seconds=0.5)
 
 
-def warm_up(peer: Peer, quick: bool) -> None:
-    """The JVM needs about a minute of small and large requests to compile its hot paths."""
+def repeat_until_warm(peer: Peer, load: Callable[[], Figures], quick: bool) -> None:
+    """Runs `load` once, or more often while a JVM is still compiling it."""
+    deadline = time.monotonic() + (0 if quick else WARM_UP_LIMIT_SECONDS)
+    while (percent := load()["jit_percent"]) > WARM_JIT_PERCENT:
+        if time.monotonic() > deadline:
+            progress(f"the JIT compilers of {peer.name} still use {percent:.0f}% of its CPU time")
+            return
+
+
+def warm_up(peer: Peer, sizes: Sizes, quick: bool) -> None:
+    """Small and large requests of each client take different paths through the JVM."""
     progress(f"warming up {peer.name}")
-    seconds, records = (0.5, 5000) if quick else (45, 1_000_000) if peer.name == KAFKA else (2, 100_000)
+
+    def bulk(records: int, size: int, *properties: str) -> Figures:
+        with peer.topic("warmup") as topic:
+            figures = client.produce(peer, topic, records, size, *properties)
+            client.consume(peer, topic, records, *LARGE_QUEUE)
+        return figures
+
     with peer.topic("warmup") as topic:
-        client.end_to_end(peer, topic, 3000, 0, seconds, LINGER_0)
-        client.fill(peer, topic, 6 * records, size=100)
-        client.fill(peer, topic, records)
-        client.consume(peer, topic, 7 * records, *LARGE_QUEUE)
+        loads = [
+            partial(client.end_to_end, peer, topic, 2 * RATE, 0, sizes.seconds if peer.name == KAFKA else sizes.warmup_seconds, LINGER_0),
+            partial(bulk, sizes.records_100_b // 2, 100),
+            partial(bulk, sizes.records_1_kib // 2, KIB),
+        ]
+        if peer.name == KAFKA:
+            loads.insert(1, partial(client.end_to_end, peer, topic, 2 * RATE, 0, sizes.seconds, LINGER_0, JAVA))
+        for load in loads:
+            repeat_until_warm(peer, load, quick)
     peer.settle()
 
 
 def create_wide_topic(peer: Peer, sizes: Sizes, quick: bool) -> None:
-    """Also warms the peer up for it. Kafka's second round with many partitions can be twice as fast as its first."""
+    """Also warms the peer up for it."""
     progress(f"creating {WIDE_PARTITIONS:,} partitions on {peer.name}")
     peer.create(WIDE_TOPIC, peer.spread(WIDE_PARTITIONS))
     client.fill(peer, WIDE_TOPIC, 2000 if quick else 20_000, keys=1_000_000)
-    for _ in range(3 if peer.name == KAFKA and not quick else 1):
-        client.produce(peer, WIDE_TOPIC, sizes.records_wide, KIB, NO_STICKY_PARTITION)
+    load = partial(client.produce, peer, WIDE_TOPIC, sizes.records_wide // 2, KIB, NO_STICKY_PARTITION)
+    repeat_until_warm(peer, load, quick)
     peer.settle()
 
 

@@ -24,6 +24,7 @@ LABELS = {
     "switches_per_record": "brokers' context switches per record",
     "system_calls_per_record": "brokers' system calls per record",
     "steal_percent": "steal time, % of the machine",
+    "jit_percent": "JIT compilers, % of broker CPU",
     "seconds": "duration, s",
     "cpu_seconds": "broker CPU, s",
     "read_mib": "read from the disk, MiB",
@@ -152,6 +153,7 @@ def print_report(folder: Path) -> None:
     main_figures = ("records_per_s", "p50_ms", "p99_ms", "broker_cpu_s_per_million")
     comparison("Throughput, latency and CPU", load, main_figures)
     comparison("Other resources", load, ("peak_rss_mib", "client_cpu_s_per_million", "switches_per_record", "steal_percent"))
+    comparison("How warm Kafka was", load, ("jit_percent",), (KAFKA,))
     if {OLD, PAGE_CACHE} <= set(peers_of(load)):
         comparison("Page-cache mode: ratios to the old build", load, main_figures, (PAGE_CACHE, OLD), baseline=OLD)
     disk_table(cases_of(rows, "disk"))
