@@ -121,6 +121,7 @@ def narrow_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
             measure = partial(client.produce, peer, topic, sizes.records_1_kib // 2, KIB, JAVA, LARGE_BATCHES)
             record(results, f"{PRODUCE_1_KIB}, Java", peer, measure)
         peer.settle()
+    disk.wait_until_calm(Path(peers[0].folder))
     for peer in peers:
         with peer.topic("latency") as topic:
             latency(results, "end to end", peer, topic, sizes)
@@ -128,6 +129,7 @@ def narrow_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
 
 
 def wide_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
+    disk.wait_until_calm(Path(peers[0].folder))
     for peer in (peer for peer in peers if peer.name not in MINIMAL_PEERS):
         latency(results, f"end to end, {WIDE_PARTITIONS:,} partitions", peer, WIDE_TOPIC, sizes)
         peer.settle()
