@@ -2,6 +2,7 @@
 
   load      Produce, consume and end-to-end latency, on 6 and on 1,000 partitions, in interleaved rounds. Some cases run with the
             Java clients as well as with librdkafka. Each round also measures the disk without a broker.
+  latency   Only the latency cases of `load`.
   curve     End-to-end latency at rising rates, on one node with 1,000 partitions.
   mixed     The latency of a tailing consumer during a cold read and compaction (one node), and a replica rebuild (three nodes).
   upkeep    The CPU time of compacting 12 million keys, the bytes that klamm reads after a crash, and the system calls per
@@ -31,11 +32,11 @@ from pathlib import Path
 
 import harness
 
-from . import curve, failover, load, mixed, peers, report, scale, tools, upkeep
+from . import curve, disk, failover, load, mixed, peers, report, scale, tools, upkeep
 from .peers import FSYNC, KAFKA, MINIMAL, MINIMAL_PEERS, OLD, PAGE_CACHE, Peer
 from .results import FILE, Results, progress
 
-PARTS = ("load", "curve", "mixed", "upkeep", "scale", "failover")
+PARTS = ("load", "latency", "curve", "mixed", "upkeep", "scale", "failover")
 DEFAULT_PEERS = (FSYNC, PAGE_CACHE, KAFKA, *MINIMAL_PEERS)
 PORTS_PER_PEER = 10
 
@@ -46,7 +47,7 @@ def parse_arguments() -> argparse.Namespace:
     add("klamm", nargs="?", type=harness.binary, metavar="KLAMM", help="a release build")
     add("--report", type=Path, metavar="OUT", help="print the tables and draw the plot of earlier results, without measuring")
     add("--part", action="append", choices=PARTS, help="may be repeated (default: all)")
-    add("--rounds", type=int, help="rounds of `load`, `mixed` and `failover`; the other parts run once (default: 3)")
+    add("--rounds", type=int, help="rounds of `load`, `latency`, `mixed` and `failover`; the other parts run once (default: 3)")
     add("--nodes", default="1,3", choices=("1", "3", "1,3"), metavar="1,3", help="cluster sizes; `scale` and `failover` always have three")
     add("--peers", default=",".join(DEFAULT_PEERS), help="a subset of the default, %(default)s")
     add("--old", type=harness.binary, metavar="BINARY", help="another klamm build, added as a peer in page-cache mode")
@@ -82,7 +83,8 @@ def parse_arguments() -> argparse.Namespace:
 
 def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: int) -> None:
     """Runs the parts that share the clusters of one size."""
-    has_wide_cases = "load" in options.part or ("curve" in options.part and nodes == 1)
+    has_latency = "load" in options.part or "latency" in options.part
+    has_wide_cases = has_latency or ("curve" in options.part and nodes == 1)
     has_upkeep = "upkeep" in options.part and nodes == 1
     names = [name for name in options.peers if has_wide_cases or (("mixed" in options.part or has_upkeep) and name in mixed.PEERS)]
     names = [name for name in names if nodes in MINIMAL_PEERS.get(name, (nodes,))]
@@ -99,8 +101,10 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
             clusters.append(stack.enter_context(peers.running(name, binary, folder / f"{name}-{nodes}", port, nodes, options.out / "logs")))
         for peer in clusters:
             load.warm_up(peer, sizes, options.quick)
+        if has_latency:
+            load.narrow_latency(results, clusters, sizes, options.rounds)
         for _ in rounds:
-            load.narrow_round(results, clusters, sizes)
+            load.narrow_throughput(results, clusters, sizes)
         for _ in range(options.rounds if "mixed" in options.part else 0):
             mixed.run(results, clusters, options.backlog_gb, options.quick)
         if has_upkeep:
@@ -110,10 +114,13 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
         # Last, because even idle partitions cost CPU, which would count against the cases above.
         for peer in clusters:
             load.create_wide_topic(peer, sizes, options.quick)
-        for _ in rounds:
-            load.wide_round(results, clusters, sizes)
+        disk.wait_until_calm(folder, sizes.calm_seconds)
+        if has_latency:
+            load.wide_latency(results, clusters, sizes, options.rounds)
         if "curve" in options.part and nodes == 1:
             curve.run(results, [peer for peer in clusters if peer.name not in MINIMAL_PEERS or peer.name == MINIMAL], options.quick)
+        for _ in rounds:
+            load.wide_throughput(results, clusters, sizes)
 
 
 def measure_scale(options: argparse.Namespace, results: Results, folder: Path) -> None:

@@ -16,7 +16,7 @@ from .results import Figures
 
 MIB = 1 << 20
 BLOCK = os.urandom(MIB)
-STALL_SECONDS, CALM_SECONDS, CALM_LIMIT_SECONDS = 0.02, 4, 30
+STALL_SECONDS, CALM_LIMIT_SECONDS = 0.02, 30
 
 
 def touch_memory(folder: Path, size: int) -> None:
@@ -30,11 +30,11 @@ def touch_memory(folder: Path, size: int) -> None:
             file.write(BLOCK)
 
 
-def wait_until_calm(folder: Path) -> None:
-    """Waits until small syncs have not stalled for some seconds. A virtual disk still stalls after discards have completed."""
+def wait_until_calm(folder: Path, seconds: float = 4) -> None:
+    """Waits until small syncs have not stalled for `seconds`. A virtual disk still stalls after discards have completed."""
     began = stalled = now = time.monotonic()
     with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
-        while now - stalled < CALM_SECONDS and now - began < CALM_LIMIT_SECONDS:
+        while now - stalled < seconds and now - began < seconds + CALM_LIMIT_SECONDS:
             time.sleep(0.005)
             start = time.monotonic()
             os.pwrite(file.fileno(), BLOCK[:4096], 0)

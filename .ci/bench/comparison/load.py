@@ -1,5 +1,6 @@
 """The `load` part: throughput, CPU and latency on 6 and on 1,000 partitions. Also the warm-up of all parts."""
 
+import contextlib
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -31,11 +32,13 @@ class Sizes:
     records_wide: int
     warmup_seconds: float = 2
     seconds: float = 6
+    # A virtual disk can stall for this long after gigabytes were written or deleted, which would count against the first peer of a round.
+    calm_seconds: float = 30
 
 
 # By number of nodes. Each produce case takes a few seconds on two fast cores.
 SIZES = {1: Sizes(8_000_000, 2_500_000, 1_000_000), 3: Sizes(4_000_000, 800_000, 400_000)}
-QUICK = Sizes(100_000, 20_000, 5000, warmup_seconds=0.25, seconds=0.5)
+QUICK = Sizes(100_000, 20_000, 5000, warmup_seconds=0.25, seconds=0.5, calm_seconds=0)
 
 
 def repeat_until_warm(peer: Peer, load: Callable[[], Figures], quick: bool) -> None:
@@ -102,15 +105,10 @@ def latency(results: Results, case: str, peer: Peer, topic: str, sizes: Sizes) -
         record(results, name, peer, partial(client.end_to_end, peer, topic, RATE, sizes.warmup_seconds, sizes.seconds, *properties))
 
 
-def disk_alone(results: Results, folder: Path, nodes: int, sizes: Sizes) -> None:
-    for method, name in APPENDS.items() if nodes == 1 else ():
-        results.record("disk", f"append, {name}", "disk", nodes, partial(disk.append_rate, folder, method, sizes.records_1_kib * KIB))
-    for command, name in ("commit", "group commit"), ("busy-commit", "group commit, no idle core"):
-        results.record("disk", name, "disk", nodes, partial(disk.floor, folder, command, nodes, sizes.seconds / 2))
-
-
-def narrow_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
-    disk_alone(results, Path(peers[0].folder), peers[0].count, sizes)
+def narrow_throughput(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
+    for method, name in APPENDS.items() if peers[0].count == 1 else ():
+        measure = partial(disk.append_rate, Path(peers[0].folder), method, sizes.records_1_kib * KIB)
+        results.record("disk", f"append, {name}", "disk", 1, measure)
     peers = [peer for peer in peers if peer.name not in WIDE_LAYOUTS]
     for peer in peers:
         throughput(results, peer, "100 B", sizes.records_100_b, 100)
@@ -121,18 +119,29 @@ def narrow_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
             measure = partial(client.produce, peer, topic, sizes.records_1_kib // 2, KIB, JAVA, LARGE_BATCHES)
             record(results, f"{PRODUCE_1_KIB}, Java", peer, measure)
         peer.settle()
-    disk.wait_until_calm(Path(peers[0].folder))
-    for peer in peers:
-        with peer.topic("latency") as topic:
-            latency(results, "end to end", peer, topic, sizes)
-        peer.settle()
 
 
-def wide_round(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
-    disk.wait_until_calm(Path(peers[0].folder))
-    for peer in (peer for peer in peers if peer.name not in MINIMAL_PEERS):
+def narrow_latency(results: Results, peers: Sequence[Peer], sizes: Sizes, rounds: int) -> None:
+    """No topic is deleted before the last round has ended."""
+    folder, nodes = Path(peers[0].folder), peers[0].count
+    with contextlib.ExitStack() as stack:
+        topics = [(peer, stack.enter_context(peer.topic("latency"))) for peer in peers if peer.name not in WIDE_LAYOUTS]
+        disk.wait_until_calm(folder, sizes.calm_seconds)
+        for _ in range(rounds):
+            for command, name in ("commit", "group commit"), ("busy-commit", "group commit, no idle core"):
+                results.record("disk", name, "disk", nodes, partial(disk.floor, folder, command, nodes, sizes.seconds / 2))
+            for peer, topic in topics:
+                latency(results, "end to end", peer, topic, sizes)
+                peer.settle()
+
+
+def wide_latency(results: Results, peers: Sequence[Peer], sizes: Sizes, rounds: int) -> None:
+    for peer in rounds * [peer for peer in peers if peer.name not in MINIMAL_PEERS]:
         latency(results, f"end to end, {WIDE_PARTITIONS:,} partitions", peer, WIDE_TOPIC, sizes)
         peer.settle()
+
+
+def wide_throughput(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
     for peer in (peer for peer in peers if peer.name not in MINIMAL_PEERS or peer.name in WIDE_LAYOUTS):
         measure = partial(client.produce, peer, WIDE_TOPIC, sizes.records_wide, KIB, NO_STICKY_PARTITION)
         record(results, f"{PRODUCE_1_KIB}, {WIDE_PARTITIONS:,} partitions", peer, measure)
