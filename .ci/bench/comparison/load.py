@@ -9,7 +9,7 @@ from pathlib import Path
 
 from . import client, disk
 from .client import JAVA, KIB, LARGE_QUEUE, LINGER_0, NO_STICKY_PARTITION
-from .peers import FILES, JOURNAL, KAFKA, MINIMAL_PEERS, WIDE_PARTITIONS, Peer
+from .peers import FILES, JOURNAL, KAFKA, MINIMAL_PEERS, WIDE_PARTITIONS, WORK, WORK_NO_SYNC, Peer
 from .results import Figures, Results, progress
 
 RATE = 2000
@@ -17,6 +17,7 @@ WIDE_TOPIC = "wide"
 PRODUCE_1_KIB = "produce 1 KiB"
 # The layouts of minimal.c for many partitions. They take part in one case.
 WIDE_LAYOUTS = (FILES, JOURNAL)
+LATENCY_ONLY = (WORK, WORK_NO_SYNC)
 # The methods of floor.c.
 APPENDS = {"sync": "page cache", "writeback": "page cache, early writeback", "direct": "direct I/O", "uring": "direct I/O with io_uring"}
 # Six of them fill one request of the Java producer. Its default is 16 KiB.
@@ -103,13 +104,17 @@ def latency(results: Results, case: str, peer: Peer, topic: str, sizes: Sizes) -
     clients = {case: [LINGER_0]} | ({} if peer.name in MINIMAL_PEERS else {f"{case}, Java": [LINGER_0, JAVA]})
     for name, properties in clients.items():
         record(results, name, peer, partial(client.end_to_end, peer, topic, RATE, sizes.warmup_seconds, sizes.seconds, *properties))
+    # At the full rate, three nodes and the client saturate two cores.
+    if peer.count > 1:
+        measure = partial(client.end_to_end, peer, topic, RATE // 2, sizes.warmup_seconds, sizes.seconds, LINGER_0)
+        record(results, f"{case}, half the rate", peer, measure)
 
 
 def narrow_throughput(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
     for method, name in APPENDS.items() if peers[0].count == 1 else ():
         measure = partial(disk.append_rate, Path(peers[0].folder), method, sizes.records_1_kib * KIB)
         results.record("disk", f"append, {name}", "disk", 1, measure)
-    peers = [peer for peer in peers if peer.name not in WIDE_LAYOUTS]
+    peers = [peer for peer in peers if peer.name not in WIDE_LAYOUTS + LATENCY_ONLY]
     for peer in peers:
         throughput(results, peer, "100 B", sizes.records_100_b, 100)
     for peer in peers:

@@ -9,6 +9,7 @@
  *                 After 48 MiB, those files are synced and the journal is reused.
  *   replicas      Each commit also goes through TCP to two threads, which write and sync files of their own.
  *   no-sync       Nothing is synced.
+ *   work=MICROS   Each replica spends this much CPU time on each batch, in place of the work that a real broker does.
  *   tls=PEM_FILE  TLS, and a SASL exchange that checks nothing.
  *
  * It acknowledges and serves a batch once that is synced. All partitions of a topic share one file, FOLDER/TOPIC-PARTITIONS/0.log, which the
@@ -71,7 +72,7 @@ struct topic {
     struct buffer syncing_acks, synced_acks, response;
 };
 
-static int port;
+static int port, work_micros;
 static bool has_files, has_journal, has_replicas, has_syncs = true;
 static SSL_CTX *tls;
 /* With a hand-off, the eventfd that announces a commit to the thread of the sockets. */
@@ -88,6 +89,17 @@ static void check(bool is_ok, const char *action) {
 static void spawn(void *(*work)(void *), void *argument) {
     pthread_t thread;
     check(!pthread_create(&thread, NULL, work, argument) && !pthread_detach(thread), "pthread_create");
+}
+
+static long cpu_micros(void) {
+    struct timespec used;
+    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &used);
+    return used.tv_sec * 1000000 + used.tv_nsec / 1000;
+}
+
+static void work_on(long batches) {
+    if (work_micros)
+        for (long until = cpu_micros() + batches * work_micros; cpu_micros() < until;) {}
 }
 
 /* The wire format */
@@ -223,6 +235,12 @@ static void prewrite(int file, long synced, long written, long *prewritten) {
 
 static void sync_file(int file) { check(!has_syncs || !fdatasync(file), "fdatasync"); }
 
+static long count_batches(struct buffer *bytes) {
+    long count = 0;
+    for (struct input in = {bytes->bytes, bytes->bytes + bytes->size}; in.at < in.end; count++) skip(&in, 8), skip(&in, get(&in, 4));
+    return count;
+}
+
 /* A commit arrives as the position of its end, and then its bytes. */
 static void *follow(void *argument) {
     struct follower *follower = argument;
@@ -230,6 +248,7 @@ static void *follow(void *argument) {
     for (long synced = 0, written, prewritten = 0;; synced = written, bytes.size = 0) {
         check(recv(follower->socket, &written, sizeof written, MSG_WAITALL) == sizeof written, "recv");
         check(recv(follower->socket, extend(&bytes, written - synced), written - synced, MSG_WAITALL) == written - synced, "recv");
+        work_on(count_batches(&bytes));
         check(pwrite(follower->file, bytes.bytes, bytes.size, synced) == bytes.size, "pwrite");
         prewrite(follower->file, synced, written, &prewritten);
         sync_file(follower->file);
@@ -446,6 +465,7 @@ static struct topic *handle(struct connection *connection, struct input in, stru
     put(out, 4, correlation);
     struct topic *topic = NULL;
     if (api == PRODUCE) {
+        work_on(1);
         skip_string(&in);
         skip(&in, 6);
         topic = lock_topic(&in, out, false);
@@ -590,11 +610,12 @@ int main(int argc, char **argv) {
         else if (!strcmp(argv[i], "journal")) has_files = has_journal = true;
         else if (!strcmp(argv[i], "replicas")) has_replicas = true;
         else if (!strcmp(argv[i], "no-sync")) has_syncs = false;
+        else if (!strncmp(argv[i], "work=", 5)) work_micros = atoi(argv[i] + 5);
         else if (!strncmp(argv[i], "tls=", 4)) use_tls(argv[i] + 4);
         else is_valid = false;
     }
     if (!is_valid || (tls && has_hand_off) || (has_files && (has_replicas || !has_syncs))) {
-        fputs("usage: minimal PORT FOLDER [hand-off | tls=PEM_FILE] [files | journal | [replicas] [no-sync]]\n", stderr);
+        fputs("usage: minimal PORT FOLDER [hand-off | tls=PEM_FILE] [files | journal | [replicas] [no-sync]] [work=MICROS]\n", stderr);
         return 2;
     }
     signal(SIGPIPE, SIG_IGN);

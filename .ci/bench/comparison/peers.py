@@ -17,8 +17,11 @@ from .tools import HERE, compiled
 FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL = "fsync", "page-cache", "old", "kafka", "minimal"
 # Options of minimal.c.
 HAND_OFF, FILES, JOURNAL, NO_SYNC = "hand-off", "files", "journal", "no-sync"
+# The same with and without syncs, where each replica takes about as much CPU time for a small batch as klamm does.
+WORK, WORK_NO_SYNC = "work", "work-no-sync"
+OPTIONS = {MINIMAL: [], WORK: ["work=130"], WORK_NO_SYNC: ["work=130", NO_SYNC]}
 # The cluster sizes at which each is measured.
-MINIMAL_PEERS = {MINIMAL: (1, 3), HAND_OFF: (1,), FILES: (1,), JOURNAL: (1,), NO_SYNC: (3,)}
+MINIMAL_PEERS = {MINIMAL: (1, 3), HAND_OFF: (1,), FILES: (1,), JOURNAL: (1,), NO_SYNC: (3,), WORK: (3,), WORK_NO_SYNC: (3,)}
 # In the order of the report.
 TITLES = {
     FSYNC: "klamm (default, fsync)",
@@ -30,6 +33,8 @@ TITLES = {
     FILES: "minimal.c, files",
     JOURNAL: "minimal.c, journal",
     NO_SYNC: "minimal.c, no sync",
+    WORK: "minimal.c, work",
+    WORK_NO_SYNC: "minimal.c, work, no sync",
 }
 PARTITIONS, WIDE_PARTITIONS = 6, 1000
 # The server.properties of Kafka's distribution, where it differs from the defaults. The last key lets topic deletion work from the start.
@@ -99,7 +104,7 @@ class MinimalPeer(Peer):
     def __init__(self, name: str, binary: Path, folder: Path, port: int, count: int) -> None:
         super().__init__(name, binary, folder, port, 1)
         self.count = count
-        self.arguments = ([] if name == MINIMAL else [name]) + (["replicas"] if count > 1 else [])
+        self.arguments = OPTIONS.get(name, [name]) + (["replicas"] if count > 1 else [])
 
     def format(self, n: int, *_: str) -> None:
         self.data(n).mkdir()

@@ -153,7 +153,8 @@ def print_report(folder: Path) -> None:
     main_figures = ("records_per_s", "p50_ms", "p99_ms", "broker_cpu_s_per_million")
     comparison("Throughput, latency and CPU", load, main_figures)
     comparison("Other resources", load, ("peak_rss_mib", "client_cpu_s_per_million", "switches_per_record", "steal_percent"))
-    comparison("How warm Kafka was", load, ("jit_percent",), (KAFKA,))
+    if KAFKA in peers_of(load):
+        comparison("How warm Kafka was", load, ("jit_percent",), (KAFKA,))
     if {OLD, PAGE_CACHE} <= set(peers_of(load)):
         comparison("Page-cache mode: ratios to the old build", load, main_figures, (PAGE_CACHE, OLD), baseline=OLD)
     disk_table(cases_of(rows, "disk"))
