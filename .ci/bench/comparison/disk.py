@@ -12,7 +12,7 @@ from pathlib import Path
 from harness import CheckError
 
 from . import tools
-from .results import Figures
+from .results import Figures, progress
 
 MIB = 1 << 20
 BLOCK = os.urandom(MIB)
@@ -41,6 +41,8 @@ def wait_until_calm(folder: Path, seconds: float = 4) -> None:
             os.fdatasync(file.fileno())
             if (now := time.monotonic()) - start > STALL_SECONDS:
                 stalled = now
+    if now - stalled < seconds:
+        progress("the disk still stalls; measuring anyway")
 
 
 def floor(folder: Path, *arguments: object) -> Figures:
