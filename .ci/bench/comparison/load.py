@@ -17,6 +17,7 @@ WIDE_TOPIC = "wide"
 PRODUCE_1_KIB = "produce 1 KiB"
 # The layouts of minimal.c for many partitions. They take part in one case.
 WIDE_LAYOUTS = (FILES, JOURNAL)
+# The peers that take part in no throughput case.
 LATENCY_ONLY = (WORK, WORK_NO_SYNC)
 # The methods of floor.c.
 APPENDS = {"sync": "page cache", "writeback": "page cache, early writeback", "direct": "direct I/O", "uring": "direct I/O with io_uring"}
@@ -52,12 +53,12 @@ def repeat_until_warm(peer: Peer, load: Callable[[], Figures], quick: bool) -> N
 
 
 def warm_up(peer: Peer, sizes: Sizes, quick: bool) -> None:
-    """Small and large requests of each client take different paths through the JVM."""
+    """Small and large requests take different paths through the JVM."""
     progress(f"warming up {peer.name}")
 
-    def bulk(records: int, size: int, *properties: str) -> Figures:
+    def bulk(records: int, size: int) -> Figures:
         with peer.topic("warmup") as topic:
-            figures = client.produce(peer, topic, records, size, *properties)
+            figures = client.produce(peer, topic, records, size)
             client.consume(peer, topic, records, *LARGE_QUEUE)
         return figures
 

@@ -17,7 +17,7 @@ from .tools import HERE, compiled
 FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL = "fsync", "page-cache", "old", "kafka", "minimal"
 # Options of minimal.c.
 HAND_OFF, FILES, JOURNAL, NO_SYNC = "hand-off", "files", "journal", "no-sync"
-# The same with and without syncs, where each replica takes about as much CPU time for a small batch as klamm does.
+# minimal.c with and without syncs, where each replica takes about as much CPU time for a small batch as klamm in page-cache mode.
 WORK, WORK_NO_SYNC = "work", "work-no-sync"
 OPTIONS = {MINIMAL: [], WORK: ["work=130"], WORK_NO_SYNC: ["work=130", NO_SYNC]}
 # The cluster sizes at which each is measured.
