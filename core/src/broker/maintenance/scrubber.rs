@@ -58,8 +58,8 @@ impl Position {
     fn first(replicas: &ReplicaManager, from: Bound<PartitionId>, pass_began: Timestamp) -> Option<Self> {
         let may_have_records =
             |partition: &Partition| partition.open_log().map_or(is_opening(partition), |log| log.start() < log.durable());
-        let (id, _) = replicas.table().range((from, Bound::Unbounded)).find(|(_, partition)| may_have_records(partition))?;
-        Some(Self { id: *id, next: Offset::ZERO, end: None, pass_began })
+        let id = replicas.table().values_from(from).find(|partition| may_have_records(partition))?.id;
+        Some(Self { id, next: Offset::ZERO, end: None, pass_began })
     }
 
     fn encode(self) -> String {
@@ -210,8 +210,9 @@ impl Scrubber {
     pub(super) fn gauges(&self, cx: &Context, replicas: &ReplicaManager) -> ScrubGauges {
         let mut gauges = ScrubGauges { bytes: self.bytes, passes: self.passes, ..ScrubGauges::default() };
         if let Some(position) = self.position {
-            let ahead = replicas.table().range((Bound::Included(position.id), Bound::Unbounded));
-            gauges.remaining_bytes = ahead.filter_map(|(id, partition)| Some(position.remaining_bytes(*id, partition.open_log()?))).sum();
+            let ahead = replicas.table().values_from(Bound::Included(position.id));
+            gauges.remaining_bytes =
+                ahead.filter_map(|partition| Some(position.remaining_bytes(partition.id, partition.open_log()?))).sum();
             gauges.pass_age = ms(cx.wall().0.saturating_sub(position.pass_began.0));
         }
         gauges

@@ -222,7 +222,13 @@ impl ReplicaManager {
         // KAFKA-9731: followers that serve clients learn the new high watermark at once.
         let followers = leader.replica_fetches.iter().filter(|_| cx.config().is_rack_aware);
         self.events.extend(leader.fetches.iter().chain(followers).copied().map(ReplicaEvent::FetchWoken));
+        self.committed_last = Some(id);
         self.notify_coordinator(id, Leadership::HighWatermarkAdvanced(advanced.high));
+    }
+
+    /// The partition whose high watermark this broker has advanced last.
+    pub(crate) fn committed_last(&self) -> Option<PartitionId> {
+        self.committed_last
     }
 
     /// Sets the high watermark of the metadata log, which this node leads. Returns whether it advanced.

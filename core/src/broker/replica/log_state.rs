@@ -79,6 +79,10 @@ impl LogStates {
         self.0.get(&id).copied().unwrap_or(LogState::Online)
     }
 
+    pub(super) fn are_all_online(&self) -> bool {
+        self.0.is_empty()
+    }
+
     fn transition(&mut self, partition: &Partition, next: LogState) {
         let before = if next == LogState::Online { self.0.remove(&partition.id) } else { self.0.insert(partition.id, next) };
         let before = before.unwrap_or(LogState::Online);

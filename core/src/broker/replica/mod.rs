@@ -9,6 +9,7 @@
 mod append;
 mod assignments;
 mod at_risk;
+mod by_topic;
 mod catch_up;
 mod checkpoints;
 mod compaction;
@@ -183,6 +184,7 @@ pub(crate) struct ReplicaManager {
     deferred_expansions: SortedMap<PartitionId, Instant>,
     /// The newest batches of each log.
     tails: Tails,
+    committed_last: Option<PartitionId>,
     /// `log.recovery.interval.bytes`
     recovery_interval_bytes: u64,
     remote: remote::RemoteLogs,
@@ -215,6 +217,7 @@ impl ReplicaManager {
             newer_leaders: SortedMap::new(),
             sequence_gaps: sequence_gaps::SequenceGaps::default(),
             deferred_expansions: SortedMap::new(),
+            committed_last: None,
             tails: Tails::new(tail_bytes_max),
             recovery_interval_bytes: crate::config::broker::number(&cx.config().fixed, "log.recovery.interval.bytes").unsigned_abs(),
             remote: remote::RemoteLogs::new(cx),

@@ -152,6 +152,11 @@ impl ReplicaManager {
         self.states.get(id) == LogState::Opening || image.topic_by_id(id.topic).is_some_and(is_blocked)
     }
 
+    /// Whether every replica that is assigned to this broker has an open log.
+    pub(crate) fn are_all_online(&self) -> bool {
+        self.states.are_all_online() && self.provisioning.blocked.is_empty()
+    }
+
     /// Finds a log for a newly assigned replica.
     fn provision(&mut self, cx: &mut Context, image: &Image, spec: &ReplicaSpec) {
         let (id, folder) = (spec.id, spec.folder());

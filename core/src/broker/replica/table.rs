@@ -1,9 +1,9 @@
 //! The replicas on this broker, by partition. The table records which of them were borrowed mutably, so that neither fetch sessions nor the invariant
 //! checks after each input need to visit all of them.
 
-use crate::collections::ValuesMut;
+use super::by_topic::ByTopic;
 use crate::collections::{SortedMap, SortedSet};
-use crate::id::{PartitionIndex, Uuid};
+use crate::id::Uuid;
 use crate::log::Log;
 use crate::partition::follower::Follower;
 use crate::partition::isr::Isr;
@@ -17,7 +17,7 @@ const TRACKED_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicaTable {
-    all: SortedMap<PartitionId, Partition>,
+    all: ByTopic,
     /// The ids of the topics that have a replica here, without the metadata log.
     names: SortedMap<Arc<str>, Uuid>,
     /// Replicas that may have changed, until `poll_changed` reports them.
@@ -54,7 +54,7 @@ impl Tracked {
 }
 
 impl Deref for ReplicaTable {
-    type Target = SortedMap<PartitionId, Partition>;
+    type Target = ByTopic;
 
     fn deref(&self) -> &Self::Target {
         &self.all
@@ -64,13 +64,6 @@ impl Deref for ReplicaTable {
 impl ReplicaTable {
     pub(super) fn topic_id(&self, name: &str) -> Option<Uuid> {
         self.names.get(name).copied()
-    }
-
-    pub(super) fn of_topic(&self, topic: Uuid) -> impl Iterator<Item = &Partition> {
-        self.all
-            .range(PartitionId { topic, index: PartitionIndex(0) }..)
-            .map(|(_, partition)| partition)
-            .take_while(move |p| p.id.topic == topic)
     }
 
     pub(super) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
@@ -100,7 +93,7 @@ impl ReplicaTable {
         self.get_mut(id)?.follower_mut()
     }
 
-    pub(super) fn values_mut(&mut self) -> ValuesMut<'_, PartitionId, Partition> {
+    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Partition> {
         self.changed.extend(self.all.keys());
         self.touched.add_all();
         self.all.values_mut()
@@ -112,9 +105,7 @@ impl ReplicaTable {
         }
         self.changed.insert(partition.id);
         self.touched.add(partition.id);
-        if let Some(before) = self.all.insert(partition.id, partition) {
-            panic!("{} was created twice", before.folder());
-        }
+        self.all.insert(partition);
     }
 
     pub(super) fn remove(&mut self, id: PartitionId) -> Option<Partition> {

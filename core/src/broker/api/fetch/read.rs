@@ -119,7 +119,7 @@ impl FetchHandler {
     ) {
         let mut readable_count = 0;
         // Partitions that became active during the wait were added at the end.
-        fetch.partitions.sort_by_key(PartitionRequest::turn);
+        fetch.partitions.shared_sort_by_key(PartitionRequest::turn);
         let (logs, mut budget, mut is_first) = (Logs { cx, metadata, replicas }, fetch.max_bytes, true);
         let (mut partitions, mut locates, mut remote_reads) = (Vec::with_capacity(fetch.partitions.len()), Vec::new(), Vec::new());
         for (at, request) in fetch.partitions.iter().enumerate() {

@@ -125,7 +125,8 @@ impl ReplicaManager {
     }
 
     pub(crate) fn tiered_topic(&self, id: PartitionId) -> Option<&TieredTopic> {
-        self.remote.topics.get(&id.topic)
+        // Fetches ask this several times for each partition.
+        if self.remote.topics.is_empty() { None } else { self.remote.topics.get(&id.topic) }
     }
 
     /// The epoch in which the metadata makes this process the leader of a tiered partition. Its log may be closed, or wait for the manifest.
