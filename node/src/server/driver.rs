@@ -135,7 +135,7 @@ enum Turn {
 
 impl Driver {
     pub(crate) fn new(
-        broker: Broker,
+        mut broker: Broker,
         clock: Clock,
         peers: Peers,
         store: StoreQueues,
@@ -143,6 +143,10 @@ impl Driver {
         (security, dynamic): (Security, DynamicSecurity),
         events: mpsc::Sender<Event>,
     ) -> Self {
+        if !cfg!(feature = "sim") {
+            // Only the invariant checks need to know which replicas have changed. This ends the tracking.
+            broker.touch_all();
+        }
         let (conns, appending) = (SortedMap::new(), SortedMap::new());
         Self {
             broker,

@@ -186,15 +186,9 @@ impl Bounds {
     async fn write(&self, folder: &str, bound: Bound) -> io::Result<()> {
         let (slot, length) = {
             let state = &mut *lock(&self.state);
-            let reused = || state.free.pop_first();
-            (state.slots.get(folder).copied().or_else(reused), state.length)
+            let own = state.slots.get(folder).copied();
+            (own.or_else(|| state.free.pop_first().inspect(|slot| _ = state.slots.insert(folder.to_owned(), *slot))), state.length)
         };
-        if let Some(slot) = slot {
-            let state = &mut *lock(&self.state);
-            if !state.slots.contains_key(folder) {
-                state.slots.insert(folder.to_owned(), slot);
-            }
-        }
         match slot {
             Some(slot) => self.overwrite(slot, bound.encode(folder)).await,
             None => self.append(folder, length, bound.encode(folder)).await,
