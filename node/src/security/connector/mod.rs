@@ -94,8 +94,10 @@ impl Connector {
     pub(crate) async fn secure(&self, host: &str, (reader, writer): (Reader, Writer)) -> io::Result<(Reader, Writer)> {
         let Some(tls) = self.tls() else { return Ok((reader, writer)) };
         tls.connect(host, reader, writer).await.map_err(|error| {
-            let hint = if error.kind() != io::ErrorKind::InvalidData || Tls::is_plaintext_peer(&error) {
+            let hint = if Tls::is_plaintext_peer(&error) {
                 "; does this listener use TLS?"
+            } else if error.kind() != io::ErrorKind::InvalidData {
+                "; the server has stopped or rejected the connection, or this listener does not use TLS"
             } else if Tls::is_unknown_issuer(&error) {
                 "; the trust store (`ssl.truststore.location` or `ssl.ca.location`) lacks the authority of the server's certificate"
             } else {
