@@ -17,6 +17,7 @@ import shutil
 import statistics
 import struct
 import subprocess
+import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -264,12 +265,18 @@ def main() -> None:
     parser.add_argument("--downloads", type=int, default=16, help="parallel downloads (default: %(default)s)")
     parser.add_argument("--segments", type=int, default=1_000_000, help="the length of the manifest (default: %(default)s)")
     parser.add_argument("--split-cores", action="store_true", help="with --part read: the store and its readers get half of the cores each")
+    parser.add_argument("--store-dir", type=Path, help="a directory for the store's data, such as /dev/shm (default: the nodes' disk)")
     args = parser.parse_args()
     cores = sorted(os.sched_getaffinity(0))
     if args.split_cores and (args.part != ["read"] or len(cores) < 2):
         parser.error("--split-cores needs two cores, and `--part read` alone")
     store_cores, other_cores = (cores[: len(cores) // 2], cores[len(cores) // 2 :]) if args.split_cores else (cores, cores)
-    with harness.workspace() as folder, on_cores(store_cores), Seaweed(folder, args.port) as store:
+    with (
+        harness.workspace() as folder,
+        tempfile.TemporaryDirectory(dir=args.store_dir) if args.store_dir else contextlib.nullcontext(folder) as store_folder,
+        on_cores(store_cores),
+        Seaweed(Path(store_folder), args.port) as store,
+    ):
         store.warm_up()
         for part in args.part or parts:
             parts[part](Benchmarks(args, folder, store, other_cores))

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from . import client, disk
 from .client import JAVA, KIB, LARGE_QUEUE, LINGER_0, NO_STICKY_PARTITION
-from .peers import FILES, JOURNAL, KAFKA, MINIMAL_PEERS, WIDE_PARTITIONS, WORK, WORK_NO_SYNC, Peer
+from .peers import FILES, JOURNAL, KAFKA, LEADER_PEERS, MINIMAL_PEERS, WIDE_PARTITIONS, Peer
 from .results import Figures, Results, progress
 
 RATE = 2000
@@ -17,8 +17,6 @@ WIDE_TOPIC = "wide"
 PRODUCE_1_KIB = "produce 1 KiB"
 # The layouts of minimal.c for many partitions. They take part in one case.
 WIDE_LAYOUTS = (FILES, JOURNAL)
-# The peers that take part in no throughput case.
-LATENCY_ONLY = (WORK, WORK_NO_SYNC)
 # The methods of floor.c.
 APPENDS = {"sync": "page cache", "writeback": "page cache, early writeback", "direct": "direct I/O", "uring": "direct I/O with io_uring"}
 # Six of them fill one request of the Java producer. Its default is 16 KiB.
@@ -115,7 +113,7 @@ def narrow_throughput(results: Results, peers: Sequence[Peer], sizes: Sizes) -> 
     for method, name in APPENDS.items() if peers[0].count == 1 else ():
         measure = partial(disk.append_rate, Path(peers[0].folder), method, sizes.records_1_kib * KIB)
         results.record("disk", f"append, {name}", "disk", 1, measure)
-    peers = [peer for peer in peers if peer.name not in WIDE_LAYOUTS + LATENCY_ONLY]
+    peers = [peer for peer in peers if peer.name not in (*WIDE_LAYOUTS, *LEADER_PEERS)]
     for peer in peers:
         throughput(results, peer, "100 B", sizes.records_100_b, 100)
     for peer in peers:
@@ -142,7 +140,7 @@ def narrow_latency(results: Results, peers: Sequence[Peer], sizes: Sizes, rounds
 
 
 def wide_latency(results: Results, peers: Sequence[Peer], sizes: Sizes, rounds: int) -> None:
-    for peer in rounds * [peer for peer in peers if peer.name not in MINIMAL_PEERS]:
+    for peer in rounds * [peer for peer in peers if peer.name not in MINIMAL_PEERS or peer.name in LEADER_PEERS]:
         latency(results, f"end to end, {WIDE_PARTITIONS:,} partitions", peer, WIDE_TOPIC, sizes)
         peer.settle()
 

@@ -8,6 +8,7 @@
  *   journal       Like `files`, but a batch of up to 64 KiB is also written to a journal, which is synced in place of its file, as in klamm.
  *                 After 48 MiB, those files are synced and the journal is reused.
  *   replicas      Each commit also goes through TCP to two threads, which write and sync files of their own.
+ *   node=ID       It is node 1, 2 or 3 of three processes on consecutive ports, and leads every third partition.
  *   no-sync       Nothing is synced.
  *   work=MICROS   Each replica spends this much CPU time on each batch, in place of the work that a real broker does.
  *   tls=PEM_FILE  TLS, and a SASL exchange that checks nothing.
@@ -72,7 +73,7 @@ struct topic {
     struct buffer syncing_acks, synced_acks, response;
 };
 
-static int port, work_micros;
+static int port, work_micros, node = 1, nodes = 1;
 static bool has_files, has_journal, has_replicas, has_syncs = true;
 static SSL_CTX *tls;
 /* With a hand-off, the eventfd that announces a commit to the thread of the sockets. */
@@ -430,7 +431,9 @@ static void list_offsets(struct topic *topic, struct input *in, struct buffer *o
 }
 
 static struct topic *metadata(struct input *in, struct buffer *out) {
-    put(out, 4, 1), put(out, 4, 1), put_string(out, "127.0.0.1"), put(out, 4, port), put(out, 2, -1), put(out, 4, 1);
+    put(out, 4, nodes);
+    for (int id = 1; id <= nodes; id++) put(out, 4, id), put_string(out, "127.0.0.1"), put(out, 4, port - node + id), put(out, 2, -1);
+    put(out, 4, 1);
     if (peek_count(*in) < 1) {
         put(out, 4, 0);
         return NULL;
@@ -439,8 +442,9 @@ static struct topic *metadata(struct input *in, struct buffer *out) {
     put(out, 1, 0), put(out, 4, topic->partition_count);
     for (int index = 0; index < topic->partition_count; index++) {
         put(out, 2, 0), put(out, 4, index);
-        /* Node 1 is the leader, the one replica, and the one member of the ISR. */
-        for (int i = 0; i < 5; i++) put(out, 4, 1);
+        /* The leader is also the one replica, and the one member of the ISR. */
+        int leader = index % nodes + 1;
+        put(out, 4, leader), put(out, 4, 1), put(out, 4, leader), put(out, 4, 1), put(out, 4, leader);
     }
     return topic;
 }
@@ -610,12 +614,13 @@ int main(int argc, char **argv) {
         else if (!strcmp(argv[i], "journal")) has_files = has_journal = true;
         else if (!strcmp(argv[i], "replicas")) has_replicas = true;
         else if (!strcmp(argv[i], "no-sync")) has_syncs = false;
+        else if (!strncmp(argv[i], "node=", 5)) node = atoi(argv[i] + 5), nodes = 1 + FOLLOWERS;
         else if (!strncmp(argv[i], "work=", 5)) work_micros = atoi(argv[i] + 5);
         else if (!strncmp(argv[i], "tls=", 4)) use_tls(argv[i] + 4);
         else is_valid = false;
     }
     if (!is_valid || (tls && has_hand_off) || (has_files && (has_replicas || !has_syncs))) {
-        fputs("usage: minimal PORT FOLDER [hand-off | tls=PEM_FILE] [files | journal | [replicas] [no-sync]] [work=MICROS]\n", stderr);
+        fputs("usage: minimal PORT FOLDER [hand-off | tls=PEM_FILE] [files | journal | [replicas] [no-sync]] [node=ID] [work=MICROS]\n", stderr);
         return 2;
     }
     signal(SIGPIPE, SIG_IGN);

@@ -17,11 +17,19 @@ from .tools import HERE, compiled
 FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL = "fsync", "page-cache", "old", "kafka", "minimal"
 # Options of minimal.c.
 HAND_OFF, FILES, JOURNAL, NO_SYNC = "hand-off", "files", "journal", "no-sync"
-# minimal.c with and without syncs, where each replica takes about as much CPU time for a small batch as klamm in page-cache mode.
+# Three processes of minimal.c, each of which leads a third of the partitions. They take part only in latency cases.
+LEADERS, LEADERS_NO_SYNC = "leaders", "leaders-no-sync"
+# The same, where each replica takes about as much CPU time for a small batch as klamm in page-cache mode.
 WORK, WORK_NO_SYNC = "work", "work-no-sync"
-OPTIONS = {MINIMAL: [], WORK: ["work=130"], WORK_NO_SYNC: ["work=130", NO_SYNC]}
+LEADER_PEERS = {
+    LEADERS: [HAND_OFF],
+    LEADERS_NO_SYNC: [HAND_OFF, NO_SYNC],
+    WORK: [HAND_OFF, "work=100"],
+    WORK_NO_SYNC: [HAND_OFF, "work=100", NO_SYNC],
+}
+OPTIONS = {MINIMAL: [], **LEADER_PEERS}
 # The cluster sizes at which each is measured.
-MINIMAL_PEERS = {MINIMAL: (1, 3), HAND_OFF: (1,), FILES: (1,), JOURNAL: (1,), NO_SYNC: (3,), WORK: (3,), WORK_NO_SYNC: (3,)}
+MINIMAL_PEERS = {MINIMAL: (1, 3), HAND_OFF: (1,), FILES: (1,), JOURNAL: (1,), NO_SYNC: (3,), **dict.fromkeys(LEADER_PEERS, (3,))}
 # In the order of the report.
 TITLES = {
     FSYNC: "klamm (default, fsync)",
@@ -33,8 +41,10 @@ TITLES = {
     FILES: "minimal.c, files",
     JOURNAL: "minimal.c, journal",
     NO_SYNC: "minimal.c, no sync",
-    WORK: "minimal.c, work",
-    WORK_NO_SYNC: "minimal.c, work, no sync",
+    LEADERS: "minimal.c, three leaders",
+    LEADERS_NO_SYNC: "minimal.c, three leaders, no sync",
+    WORK: "minimal.c, three leaders, work",
+    WORK_NO_SYNC: "minimal.c, three leaders, work, no sync",
 }
 PARTITIONS, WIDE_PARTITIONS = 6, 1000
 # The server.properties of Kafka's distribution, where it differs from the defaults. The last key lets topic deletion work from the start.
@@ -99,10 +109,10 @@ class Peer(harness.Cluster):
 
 
 class MinimalPeer(Peer):
-    """One process of minimal.c. Its topics are files, and it serves only librdkafka and franz-go."""
+    """One or three processes of minimal.c. Its topics are files, and it serves only librdkafka and franz-go."""
 
     def __init__(self, name: str, binary: Path, folder: Path, port: int, count: int) -> None:
-        super().__init__(name, binary, folder, port, 1)
+        super().__init__(name, binary, folder, port, count if name in LEADER_PEERS else 1)
         self.count = count
         self.arguments = OPTIONS.get(name, [name]) + (["replicas"] if count > 1 else [])
 
@@ -110,24 +120,32 @@ class MinimalPeer(Peer):
         self.data(n).mkdir()
 
     def start_brokers(self, *_: int) -> None:
-        command = [str(compiled("minimal", "-lssl", "-lcrypto")), str(self.port + 1), str(self.data(1)), *self.arguments]
-        path = Path(self.path(1)) / "node.log"
+        for n in self.ids:
+            self.start_process(n)
+
+    def start_process(self, n: int) -> None:
+        command = [str(compiled("minimal", "-lssl", "-lcrypto")), str(self.port + n), str(self.data(n)), *self.arguments]
+        if len(self.ids) > 1:
+            command.append(f"node={n}")
+        path = Path(self.path(n)) / "node.log"
         with path.open("wb") as log:
-            self.processes[1] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+            self.processes[n] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
         retry("starting minimal.c", lambda: require(self.pids() and path.read_text() == "ready\n", "it does not listen"))
 
     def create(self, topic: str, replicas: Sequence[Sequence[int]], settings: Settings | None = None) -> None:
         if settings:
             raise CheckError("minimal.c has no topic configs")
-        (folder := self.data(1) / f"{topic}-{len(replicas)}").mkdir()
-        (folder / "0.log").touch()
+        for n in self.ids:
+            (folder := self.data(n) / f"{topic}-{len(replicas)}").mkdir()
+            (folder / "0.log").touch()
 
     def delete(self, topic: str) -> None:
-        paths = self.segments(topic, 1)
-        for path in paths:
-            # The process keeps it open.
-            os.truncate(path, 0)
-        shutil.rmtree(paths[0].parent)
+        for n in self.ids:
+            paths = self.segments(topic, n)
+            for path in paths:
+                # The process keeps it open.
+                os.truncate(path, 0)
+            shutil.rmtree(paths[0].parent)
 
 
 @contextlib.contextmanager
