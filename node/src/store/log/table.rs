@@ -11,7 +11,7 @@ pub(crate) struct LogTable(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    by_id: SortedMap<LogId, Entry>,
+    by_id: SortedMap<LogId, Arc<Log>>,
     /// Without those whose deletion was issued.
     by_name: SortedMap<String, LogId>,
     /// Logs that are being deleted, and still hold their folder names.
@@ -19,54 +19,49 @@ struct State {
     removed: Vec<LogId>,
 }
 
-struct Entry {
-    log: Arc<Log>,
-    /// Whether `by_name` has it. Each write asks, and a search by name is slow.
-    is_listed: bool,
-}
-
 impl LogTable {
     /// Returns the log of the same name that is still being deleted.
     pub(crate) fn insert(&self, log: &Arc<Log>) -> Option<Arc<Log>> {
         let mut state = lock(&self.0);
-        state.by_id.insert(log.id, Entry { log: Arc::clone(log), is_listed: true });
+        state.by_id.insert(log.id, Arc::clone(log));
         assert!(state.by_name.insert(log.folder.clone(), log.id).is_none(), "folder {} is created twice", log.folder);
         state.deleting.get(&log.folder).cloned()
     }
 
     pub(crate) fn get(&self, id: LogId) -> Option<Arc<Log>> {
-        lock(&self.0).by_id.get(&id).map(|entry| Arc::clone(&entry.log))
+        lock(&self.0).by_id.get(&id).cloned()
     }
 
     pub(crate) fn get_by_name(&self, folder: &str) -> Option<Arc<Log>> {
         let state = lock(&self.0);
-        state.by_id.get(state.by_name.get(folder)?).map(|entry| Arc::clone(&entry.log))
+        state.by_id.get(state.by_name.get(folder)?).cloned()
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Log>> {
-        lock(&self.0).by_id.values().map(|entry| Arc::clone(&entry.log)).collect()
+        lock(&self.0).by_id.values().cloned().collect()
     }
 
     /// Whether the log's deletion has not been issued.
     pub(crate) fn is_listed(&self, log: &Log) -> bool {
-        lock(&self.0).by_id.get(&log.id).is_some_and(|entry| entry.is_listed)
+        lock(&self.0).by_name.get(&log.folder) == Some(&log.id)
     }
 
     /// Frees the log's name for a new log.
     pub(crate) fn begin_deletion(&self, log: &Arc<Log>) {
         let mut state = lock(&self.0);
-        state.by_id.get_mut(&log.id).expect("a log is deleted while it is listed").is_listed = false;
         state.by_name.remove(&log.folder);
         state.deleting.insert(log.folder.clone(), Arc::clone(log));
     }
 
     /// Removes a log that could not be created.
     pub(crate) fn remove(&self, log: &Log) {
+        let is_listed = self.is_listed(log);
         let mut state = lock(&self.0);
         // Otherwise the name may belong to a newer log.
-        if state.by_id.remove(&log.id).is_some_and(|entry| entry.is_listed) {
+        if is_listed {
             state.by_name.remove(&log.folder);
         }
+        state.by_id.remove(&log.id);
         state.removed.push(log.id);
     }
 
