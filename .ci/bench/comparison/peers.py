@@ -19,7 +19,7 @@ FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL = "fsync", "page-cache", "old", "kafka", 
 HAND_OFF, FILES, JOURNAL, NO_SYNC = "hand-off", "files", "journal", "no-sync"
 # Three processes of minimal.c, each of which leads a third of the partitions. They take part only in latency cases.
 LEADERS, LEADERS_NO_SYNC = "leaders", "leaders-no-sync"
-# The same, where each replica takes about as much CPU time for a small batch as klamm in page-cache mode.
+# The same, where each replica takes about as much CPU time for a small batch as klamm in page-cache mode. WORK also runs as one node.
 WORK, WORK_NO_SYNC = "work", "work-no-sync"
 LEADER_PEERS = {
     LEADERS: [HAND_OFF],
@@ -29,7 +29,11 @@ LEADER_PEERS = {
 }
 OPTIONS = {MINIMAL: [], **LEADER_PEERS}
 # The cluster sizes at which each is measured.
-MINIMAL_PEERS = {MINIMAL: (1, 3), HAND_OFF: (1,), FILES: (1,), JOURNAL: (1,), NO_SYNC: (3,), **dict.fromkeys(LEADER_PEERS, (3,))}
+MINIMAL_PEERS = {
+    **dict.fromkeys((MINIMAL, WORK), (1, 3)),
+    **dict.fromkeys((HAND_OFF, FILES, JOURNAL), (1,)),
+    **dict.fromkeys((NO_SYNC, LEADERS, LEADERS_NO_SYNC, WORK_NO_SYNC), (3,)),
+}
 # In the order of the report.
 TITLES = {
     FSYNC: "klamm (default, fsync)",
@@ -43,8 +47,8 @@ TITLES = {
     NO_SYNC: "minimal.c, no sync",
     LEADERS: "minimal.c, three leaders",
     LEADERS_NO_SYNC: "minimal.c, three leaders, no sync",
-    WORK: "minimal.c, three leaders, work",
-    WORK_NO_SYNC: "minimal.c, three leaders, work, no sync",
+    WORK: "minimal.c, work",
+    WORK_NO_SYNC: "minimal.c, work, no sync",
 }
 PARTITIONS, WIDE_PARTITIONS = 6, 1000
 # The server.properties of Kafka's distribution, where it differs from the defaults. The last key lets topic deletion work from the start.
