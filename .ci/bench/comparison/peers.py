@@ -17,9 +17,9 @@ from .tools import HERE, compiled
 FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL = "fsync", "page-cache", "old", "kafka", "minimal"
 # Options of minimal.c.
 HAND_OFF, FILES, JOURNAL, NO_SYNC = "hand-off", "files", "journal", "no-sync"
-# Three processes of minimal.c, each of which leads a third of the partitions. They take part only in latency cases.
+# One process of minimal.c for each node, with an equal share of the leaders. They take part only in latency cases.
 LEADERS, LEADERS_NO_SYNC = "leaders", "leaders-no-sync"
-# The same, where each replica takes about as much CPU time for a small batch as klamm in page-cache mode. WORK also runs as one node.
+# The same, where each replica takes about as much CPU time for a small batch as klamm in page-cache mode.
 WORK, WORK_NO_SYNC = "work", "work-no-sync"
 LEADER_PEERS = {
     LEADERS: [HAND_OFF],
