@@ -6,21 +6,24 @@
  *                 Otherwise each connection has a thread, which also syncs small commits.
  *   files         A file for each partition, as in Kafka's layout. A commit syncs those that have changed, concurrently.
  *   journal       Like `files`, but a batch of up to 64 KiB is also written to a journal, which is synced in place of its file, as in klamm.
- *                 After 48 MiB, those files are synced and the journal is reused.
+ *                 After 48 MiB, those files are synced and the journal is reused. With `hand-off`, it only grows.
  *   replicas      Each commit also goes through TCP to two threads, which write and sync files of their own.
- *   node=ID       It is node 1, 2 or 3 of three processes on consecutive ports, and leads every third partition.
+ *   node=ID       It is node 1, 2 or 3 of three processes on consecutive ports. It leads every third partition, and follows the others.
+ *                 As with Kafka's fetches, a follower gets further batches only when it has confirmed the previous ones.
+ *   verify        It compares the CRC-32C of each batch, and checks the length of each record.
  *   no-sync       Nothing is synced.
  *   work=MICROS   Each replica spends this much CPU time on each batch, in place of the work that a real broker does.
  *   tls=PEM_FILE  TLS, and a SASL exchange that checks nothing.
  *
- * It acknowledges and serves a batch once that is synced. All partitions of a topic share one file, FOLDER/TOPIC-PARTITIONS/0.log, which the
- * caller creates. It verifies no checksum or sequence, never recovers, and expects one producer and one consumer per topic at a time. */
+ * It acknowledges and serves a batch once that is synced. By default, all partitions of a topic share one file, FOLDER/TOPIC-PARTITIONS/0.log,
+ * which the caller creates. It keeps no index or producer state, never recovers, and expects one producer and one consumer per topic at a time. */
 #define _GNU_SOURCE
 #include <aio.h>
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <glob.h>
+#include <isa-l/crc.h>
 #include <netinet/tcp.h>
 #include <openssl/ssl.h>
 #include <poll.h>
@@ -39,18 +42,20 @@
 enum { PRODUCE = 0, FETCH = 1, LIST_OFFSETS = 2, METADATA = 3, SASL_HANDSHAKE = 17, API_VERSIONS = 18, INIT_PRODUCER_ID = 22, SASL_AUTHENTICATE = 36 };
 enum { NAME_BYTES = 256, PAGE = 4096, REQUEST_BYTES_MAX = 16 << 20, READ_BYTES = 256 << 10 };
 enum { SMALL_COMMIT_BYTES = 64 << 10, PREWRITE_BYTES = 256 << 10, JOURNAL_BYTES = 48 << 20, FOLLOWERS = 2 };
-enum { BATCH_HEADER_BYTES = 61, RECORD_COUNT_AT = 57, EARLIEST = -2 };
+enum { BATCH_HEADER_BYTES = 61, CRC_AT = 17, RECORD_COUNT_AT = 57, EARLIEST = -2 };
 
 struct buffer { unsigned char *bytes; long size, capacity; };
 struct input { unsigned char *at, *end; };
 /* The lock covers sending, and all use of `tls`. */
-struct connection { int socket; SSL *tls; pthread_mutex_t lock; struct buffer received, out; };
+struct connection { int socket; SSL *tls; pthread_mutex_t lock; struct buffer received, out; struct link *link; };
 /* `position` counts the bytes of the whole topic, and `at` those of the batch's file. */
 struct batch { long end_offset, position, at, size; };
 struct partition { struct buffer batches; long end_offset, written; int file; bool is_dirty, is_journaled; };
 struct follower { int socket, file; };
-/* Requests or responses that wait for a commit. */
+/* Requests or responses that wait for a commit. Each of several has a position before it. */
 struct waiting { struct connection *connection; struct buffer content; };
+/* From a leader to another node. `sent` and `confirmed` are positions in the leader's topic. */
+struct link { struct topic *topic; struct waiting unsent; long sent, confirmed; };
 
 struct topic {
     char name[NAME_BYTES];
@@ -60,6 +65,8 @@ struct topic {
     /* With `files`: the syncs of a commit. With `replicas`: the sockets to the followers. */
     struct aiocb *syncs;
     int followers[FOLLOWERS];
+    /* With `node`, from its first batch as a leader on. */
+    struct link links[FOLLOWERS];
     /* With `journal`: its file, the batches for its next commit, and where they go. */
     int journal;
     struct buffer staged;
@@ -67,17 +74,18 @@ struct topic {
     /* Held except during a sync. */
     pthread_mutex_t lock;
     pthread_cond_t is_sync_wanted;
-    long written, synced, prewritten;
+    long written, synced, announced, prewritten;
     bool is_syncing;
-    struct waiting acks, fetch;
-    struct buffer syncing_acks, synced_acks, response;
+    /* The responses to the producer, and then to each node. */
+    struct waiting acks[2 + FOLLOWERS], fetch;
+    struct buffer response;
 };
 
 static int port, work_micros, node = 1, nodes = 1;
-static bool has_files, has_journal, has_replicas, has_syncs = true;
+static bool has_files, has_journal, has_replicas, verifies, has_syncs = true;
 static SSL_CTX *tls;
 /* With a hand-off, the eventfd that announces a commit to the thread of the sockets. */
-static int committed;
+static int committed, poller;
 static struct topic *topics;
 static pthread_mutex_t topics_lock = PTHREAD_MUTEX_INITIALIZER;
 
@@ -171,9 +179,24 @@ static long receive_some(struct connection *connection, void *bytes) {
     return count;
 }
 
-static void move_all(struct buffer *from, struct buffer *to) {
-    memcpy(extend(to, from->size), from->bytes, from->size);
-    from->size = 0;
+static void enqueue(struct waiting *queue, long position, struct buffer *message) {
+    put(&queue->content, 8, position);
+    memcpy(extend(&queue->content, message->size), message->bytes, message->size);
+}
+
+/* Sends the messages up to position `limit`. Returns the position of the last one, or 0. */
+static long dequeue(struct waiting *queue, long limit, struct buffer *out) {
+    struct input rest = {queue->content.bytes, queue->content.bytes + queue->content.size};
+    long last = 0;
+    for (struct input in = rest; in.at < in.end && out->size < READ_BYTES; rest = in) {
+        long position = get(&in, 8), size = 4 + peek_count(in);
+        if (position > limit) break;
+        memcpy(extend(out, size), skip(&in, size), size);
+        last = position;
+    }
+    if (last) memmove(queue->content.bytes, rest.at, queue->content.size = rest.end - rest.at);
+    send_all(queue->connection, out);
+    return last;
 }
 
 /* Fetches and commits. The caller holds the topic's lock. */
@@ -186,6 +209,14 @@ static struct partition *get_partition(struct topic *topic, struct input *in, st
     return &topic->partitions[index];
 }
 
+/* The position up to which all replicas have synced this node's own partitions. */
+static long high_watermark(struct topic *topic) {
+    long high = topic->synced;
+    for (int i = 0; i < nodes - 1; i++)
+        if (topic->links[i].confirmed < high) high = topic->links[i].confirmed;
+    return high;
+}
+
 /* Adds the synced batches from `offset` on. Returns whether there is one. */
 static bool read_batches(struct topic *topic, struct partition *partition, long offset, long max_bytes, struct buffer *out) {
     struct batch *batches = (struct batch *)partition->batches.bytes;
@@ -195,7 +226,7 @@ static bool read_batches(struct topic *topic, struct partition *partition, long 
         if (batches[middle].end_offset > offset) end = middle;
         else at = middle + 1;
     }
-    for (; at < count && batches[at].position < topic->synced; at++) {
+    for (; at < count && batches[at].position < high_watermark(topic); at++) {
         long size = batches[at].size;
         if (out->size > start && out->size - start + size > max_bytes) break;
         check(pread(partition->file, extend(out, size), size, batches[at].at) == size, "pread");
@@ -224,6 +255,15 @@ static void answer_fetch(struct topic *topic, bool may_be_empty) {
         send_all(topic->fetch.connection, out);
     }
     out->size = 0;
+}
+
+static void announce(struct topic *topic) {
+    for (int id = 1; id <= nodes; id++) dequeue(&topic->acks[id], topic->synced, &topic->response);
+    long high = high_watermark(topic);
+    if (high == topic->announced) return;
+    topic->announced = high;
+    answer_fetch(topic, false);
+    while (dequeue(&topic->acks[0], high, &topic->response)) {}
 }
 
 /* Small commits then change no file system metadata. Writing page by page keeps the folios small. */
@@ -278,8 +318,9 @@ static bool write_journal(struct topic *topic) {
     long size = topic->staged.size;
     if (!size) return false;
     check(pwrite(topic->journal, topic->staged.bytes, size, topic->journal_position) == size, "pwrite");
+    prewrite(topic->journal, topic->journal_position, topic->journal_position + size, &topic->prewritten);
     topic->staged.size = 0;
-    if ((topic->journal_position += size) < JOURNAL_BYTES) return true;
+    if ((topic->journal_position += size) < JOURNAL_BYTES || committed) return true;
     topic->journal_position = 0;
     for (struct partition *it = topic->partitions; it < topic->partitions + topic->partition_count; it++)
         it->is_dirty |= it->is_journaled, it->is_journaled = false;
@@ -295,18 +336,13 @@ static void commit(struct topic *topic) {
         if (topic->partitions[i].is_dirty) topic->syncs[sync_count++] = (struct aiocb){.aio_fildes = topic->partitions[i].file};
         topic->partitions[i].is_dirty = false;
     }
-    struct waiting acks = topic->acks;
-    topic->acks.content = topic->syncing_acks;
-    topic->syncing_acks = acks.content;
     topic->is_syncing = true;
     pthread_mutex_unlock(&topic->lock);
     sync_topic(topic, written, sync_count);
-    if (!committed) send_all(acks.connection, &topic->syncing_acks);
     pthread_mutex_lock(&topic->lock);
     topic->synced = written;
     topic->is_syncing = false;
-    if (!committed) return answer_fetch(topic, false);
-    move_all(&topic->syncing_acks, &topic->synced_acks);
+    if (!committed) return announce(topic);
     pthread_mutex_unlock(&topic->lock);
     check(!eventfd_write(committed, 1), "eventfd_write");
     pthread_mutex_lock(&topic->lock);
@@ -346,14 +382,66 @@ static int create_beside(const char *first, int number) {
     return file;
 }
 
+static int connect_to(int port_number) {
+    int client = socket(AF_INET, SOCK_STREAM, 0), yes = 1;
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(port_number), .sin_addr = {htonl(INADDR_LOOPBACK)}};
+    setsockopt(client, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
+    check(!connect(client, (struct sockaddr *)&address, sizeof address), "connect");
+    return client;
+}
+
+static struct connection *new_connection(int socket) {
+    struct connection *connection = malloc(sizeof *connection);
+    check(connection, "malloc");
+    *connection = (struct connection){.socket = socket, .lock = PTHREAD_MUTEX_INITIALIZER};
+    extend(&connection->received, REQUEST_BYTES_MAX + READ_BYTES);
+    connection->received.size = 0;
+    return connection;
+}
+
+static void watch(int file, unsigned events, void *tag) {
+    check(!epoll_ctl(poller, EPOLL_CTL_ADD, file, &(struct epoll_event){events, {.ptr = tag}}), "epoll_ctl");
+}
+
+/* Passes a Produce request on to the other nodes, with this node's id in place of `acks`, and its position as the correlation id. */
+static void forward(struct topic *topic, struct input topics) {
+    struct buffer *out = &topic->response;
+    long start = begin_part(out);
+    put(out, 2, PRODUCE), put(out, 2, 3), put(out, 4, topic->written), put(out, 2, -1), put(out, 2, -1), put(out, 2, node), put(out, 4, 0);
+    memcpy(extend(out, topics.end - topics.at), topics.at, topics.end - topics.at);
+    end_part(out, start);
+    for (int i = 0; i < FOLLOWERS; i++) {
+        struct link *link = &topic->links[i];
+        if (!link->topic) {
+            struct connection *connection = new_connection(connect_to(port - node + (node + i) % nodes + 1));
+            link->topic = topic, link->unsent.connection = connection, connection->link = link;
+            watch(connection->socket, EPOLLIN, connection);
+        }
+        enqueue(&link->unsent, topic->written, out);
+    }
+    out->size = 0;
+}
+
+/* With one small message in flight, a send never blocks. */
+static void replicate(struct topic *topic) {
+    for (struct link *it = topic->links; it < topic->links + nodes - 1; it++)
+        if (it->confirmed == it->sent) it->sent = dequeue(&it->unsent, topic->written, &topic->response) ?: it->sent;
+}
+
+static void confirm(struct link *link, struct input response) {
+    pthread_mutex_lock(&link->topic->lock);
+    link->confirmed += (unsigned)(get(&response, 4) - link->confirmed);
+    if (link->confirmed == link->sent) replicate(link->topic), announce(link->topic);
+    pthread_mutex_unlock(&link->topic->lock);
+}
+
 /* Returns the leader's socket. */
 static int start_follower(int file) {
-    struct sockaddr address;
+    struct sockaddr_in address;
     struct follower *follower = malloc(sizeof *follower);
-    int listener = listen_at(0), client = socket(AF_INET, SOCK_STREAM, 0), yes = 1;
-    setsockopt(client, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
-    check(follower && !getsockname(listener, &address, &(socklen_t){sizeof address}) && !connect(client, &address, sizeof address), "connect");
-    *follower = (struct follower){client, file};
+    int listener = listen_at(0);
+    check(follower && !getsockname(listener, (struct sockaddr *)&address, &(socklen_t){sizeof address}), "getsockname");
+    *follower = (struct follower){connect_to(ntohs(address.sin_port)), file};
     spawn(follow, follower);
     int leader = accept(listener, NULL, NULL);
     close(listener);
@@ -400,11 +488,29 @@ static struct topic *lock_topic(struct input *in, struct buffer *out, bool is_me
     return topic;
 }
 
+static long get_length(struct input *in) {
+    long value = 0, byte;
+    int shift = 0;
+    do value |= ((byte = get(in, 1)) & 127) << shift;
+    while (byte < 0 && (shift += 7) < 35);
+    return value >> 1;
+}
+
+/* As in Kafka, a follower only compares the checksum. */
+static void verify(unsigned char *batch, long size, bool is_leader) {
+    struct input in = {batch + CRC_AT, batch + size};
+    unsigned stored = get(&in, 4);
+    check(stored == ~crc32_iscsi(in.at, in.end - in.at, ~0u), "wrong checksum");
+    in.at = batch + RECORD_COUNT_AT;
+    for (long count = get(&in, 4); is_leader && count > 0; count--) skip(&in, get_length(&in));
+}
+
 static void append(struct topic *topic, struct input *in, struct buffer *out) {
     struct partition *partition = get_partition(topic, in, out);
     long size = get(in, 4);
     check(size >= BATCH_HEADER_BYTES, "truncated batch");
     unsigned char *batch = skip(in, size);
+    if (verifies) verify(batch, size, (partition - topic->partitions) % nodes + 1 == node);
     put(out, 8, partition->end_offset), put(out, 8, -1);
     set(batch, 8, partition->end_offset);
     partition->end_offset += peek_count((struct input){batch + RECORD_COUNT_AT, batch + size});
@@ -412,6 +518,7 @@ static void append(struct topic *topic, struct input *in, struct buffer *out) {
     *(struct batch *)extend(&partition->batches, sizeof(struct batch)) = (struct batch){partition->end_offset, topic->written, at, size};
     check(pwrite(partition->file, batch, size, at) == size, "pwrite");
     topic->written += size, partition->written += size;
+    if (!has_syncs) return;
     if (has_journal && size <= SMALL_COMMIT_BYTES) memcpy(extend(&topic->staged, size), batch, size), partition->is_journaled = true;
     else partition->is_dirty = true;
 }
@@ -468,12 +575,17 @@ static struct topic *handle(struct connection *connection, struct input in, stru
     skip_string(&in);
     put(out, 4, correlation);
     struct topic *topic = NULL;
+    long leader = 0;
     if (api == PRODUCE) {
         work_on(1);
         skip_string(&in);
-        skip(&in, 6);
+        if ((leader = get(&in, 2)) < 0) leader = 0;
+        check(leader <= nodes, "unknown node");
+        skip(&in, 4);
+        struct input topics = in;
         topic = lock_topic(&in, out, false);
         produce(topic, &in, out);
+        if (nodes > 1 && !leader) forward(topic, topics);
     } else if (api == FETCH) {
         skip(&in, 17);
         topic = lock_topic(&in, out, false);
@@ -495,9 +607,10 @@ static struct topic *handle(struct connection *connection, struct input in, stru
     }
     end_part(out, start);
     if (api == PRODUCE) {
-        if (topic->acks.connection != connection) topic->acks.content.size = 0;
-        topic->acks.connection = connection;
-        move_all(out, &topic->acks.content);
+        struct waiting *acks = &topic->acks[leader];
+        if (acks->connection != connection) acks->content.size = 0;
+        acks->connection = connection;
+        enqueue(acks, topic->written, out);
     } else if (api == FETCH) {
         answer_fetch(topic, true);
         topic->fetch.connection = connection;
@@ -515,6 +628,7 @@ static struct topic *handle(struct connection *connection, struct input in, stru
 /* A small commit needs no second thread. */
 static void request_commit(struct topic *topic) {
     pthread_mutex_lock(&topic->lock);
+    replicate(topic);
     long unsynced = topic->is_syncing ? 0 : topic->written - topic->synced;
     bool is_handed_off = unsynced > (committed ? 0 : SMALL_COMMIT_BYTES);
     if (unsynced > 0 && !is_handed_off) commit(topic);
@@ -525,12 +639,8 @@ static void request_commit(struct topic *topic) {
 /* Connections. A socket stays open, because a topic may still refer to it. */
 
 static struct connection *accept_next(int listener) {
-    struct connection *connection = malloc(sizeof *connection);
-    check(connection, "malloc");
-    *connection = (struct connection){.socket = accept(listener, NULL, NULL), .lock = PTHREAD_MUTEX_INITIALIZER};
+    struct connection *connection = new_connection(accept(listener, NULL, NULL));
     check(connection->socket >= 0, "accept");
-    extend(&connection->received, REQUEST_BYTES_MAX + READ_BYTES);
-    connection->received.size = 0;
     if (tls) check((connection->tls = SSL_new(tls)) && SSL_set_fd(connection->tls, connection->socket), "SSL_new");
     return connection;
 }
@@ -550,7 +660,8 @@ static bool receive(struct connection *connection) {
         check(size + 4 < REQUEST_BYTES_MAX, "large request");
         if (size + 4 > in.end - in.at) break;
         unsigned char *request = skip(&in, size + 4);
-        appended = handle(connection, (struct input){request + 4, in.at}, &connection->out) ?: appended;
+        if (connection->link) confirm(connection->link, (struct input){request + 4, in.at});
+        else appended = handle(connection, (struct input){request + 4, in.at}, &connection->out) ?: appended;
     }
     if (appended) request_commit(appended);
     received->size = in.end - in.at;
@@ -565,24 +676,19 @@ static void *serve(void *argument) {
     return NULL;
 }
 
-static void watch(int poller, int file, unsigned events, void *tag) {
-    check(!epoll_ctl(poller, EPOLL_CTL_ADD, file, &(struct epoll_event){events, {.ptr = tag}}), "epoll_ctl");
-}
-
 static void announce_commits(void) {
     for (struct topic *topic = topics; topic; topic = topic->next) {
         pthread_mutex_lock(&topic->lock);
-        answer_fetch(topic, false);
-        send_all(topic->acks.connection, &topic->synced_acks);
+        announce(topic);
         pthread_mutex_unlock(&topic->lock);
     }
 }
 
 static void serve_all(int listener) {
-    int poller = epoll_create1(0);
+    poller = epoll_create1(0);
     committed = eventfd(0, 0);
-    watch(poller, listener, EPOLLIN, &listener);
-    watch(poller, committed, EPOLLIN | EPOLLET, &committed);
+    watch(listener, EPOLLIN, &listener);
+    watch(committed, EPOLLIN | EPOLLET, &committed);
     for (;;) {
         struct epoll_event events[8];
         for (int i = epoll_wait(poller, events, sizeof events / sizeof *events, -1); i-- > 0;) {
@@ -591,7 +697,7 @@ static void serve_all(int listener) {
                 announce_commits();
             } else if (events[i].data.ptr == &listener) {
                 connection = accept_next(listener);
-                watch(poller, connection->socket, EPOLLIN, connection);
+                watch(connection->socket, EPOLLIN, connection);
             } else if (!receive(connection)) {
                 epoll_ctl(poller, EPOLL_CTL_DEL, connection->socket, NULL);
             }
@@ -613,14 +719,15 @@ int main(int argc, char **argv) {
         else if (!strcmp(argv[i], "files")) has_files = true;
         else if (!strcmp(argv[i], "journal")) has_files = has_journal = true;
         else if (!strcmp(argv[i], "replicas")) has_replicas = true;
+        else if (!strcmp(argv[i], "verify")) verifies = true;
         else if (!strcmp(argv[i], "no-sync")) has_syncs = false;
         else if (!strncmp(argv[i], "node=", 5)) node = atoi(argv[i] + 5), nodes = 1 + FOLLOWERS;
         else if (!strncmp(argv[i], "work=", 5)) work_micros = atoi(argv[i] + 5);
         else if (!strncmp(argv[i], "tls=", 4)) use_tls(argv[i] + 4);
         else is_valid = false;
     }
-    if (!is_valid || (tls && has_hand_off) || (has_files && (has_replicas || !has_syncs))) {
-        fputs("usage: minimal PORT FOLDER [hand-off | tls=PEM_FILE] [files | journal | [replicas] [no-sync]] [node=ID] [work=MICROS]\n", stderr);
+    if (!is_valid || (tls && has_hand_off) || (has_replicas && (has_files || nodes > 1)) || (nodes > 1 && !has_hand_off)) {
+        fputs("usage: minimal PORT FOLDER [hand-off [node=ID] | tls=PEM_FILE] [files | journal | replicas] [no-sync] [verify] [work=MICROS]\n", stderr);
         return 2;
     }
     signal(SIGPIPE, SIG_IGN);

@@ -12,27 +12,27 @@ import harness
 from harness import CheckError, Settings, accepted, require, retry
 
 from . import usage
-from .tools import HERE, compiled
+from .tools import HERE, minimal_broker
 
 FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL = "fsync", "page-cache", "old", "kafka", "minimal"
 # Options of minimal.c.
-HAND_OFF, FILES, JOURNAL, NO_SYNC = "hand-off", "files", "journal", "no-sync"
-# One process of minimal.c for each node, with an equal share of the leaders. They take part only in latency cases.
+HAND_OFF, FILES, JOURNAL, NO_SYNC, VERIFY = "hand-off", "files", "journal", "no-sync", "verify"
+# One process of minimal.c for each node, with klamm's layout and an equal share of the leaders. They take part only in latency cases.
 LEADERS, LEADERS_NO_SYNC = "leaders", "leaders-no-sync"
 # The same, where each replica takes about as much CPU time for a small batch as klamm in page-cache mode.
 WORK, WORK_NO_SYNC = "work", "work-no-sync"
 LEADER_PEERS = {
-    LEADERS: [HAND_OFF],
-    LEADERS_NO_SYNC: [HAND_OFF, NO_SYNC],
-    WORK: [HAND_OFF, "work=100"],
-    WORK_NO_SYNC: [HAND_OFF, "work=100", NO_SYNC],
+    LEADERS: [HAND_OFF, JOURNAL, VERIFY],
+    LEADERS_NO_SYNC: [HAND_OFF, FILES, VERIFY, NO_SYNC],
+    WORK: [HAND_OFF, JOURNAL, VERIFY, "work=100"],
+    WORK_NO_SYNC: [HAND_OFF, FILES, VERIFY, NO_SYNC, "work=100"],
 }
-OPTIONS = {MINIMAL: [], **LEADER_PEERS}
+OPTIONS = {MINIMAL: [], FILES: [FILES, VERIFY], JOURNAL: [JOURNAL, VERIFY], **LEADER_PEERS}
 # The cluster sizes at which each is measured.
 MINIMAL_PEERS = {
     **dict.fromkeys((MINIMAL, WORK), (1, 3)),
     **dict.fromkeys((HAND_OFF, FILES, JOURNAL), (1,)),
-    **dict.fromkeys((NO_SYNC, LEADERS, LEADERS_NO_SYNC, WORK_NO_SYNC), (3,)),
+    **dict.fromkeys((LEADERS, LEADERS_NO_SYNC, WORK_NO_SYNC), (3,)),
 }
 # In the order of the report.
 TITLES = {
@@ -44,7 +44,6 @@ TITLES = {
     HAND_OFF: "minimal.c, hand-off",
     FILES: "minimal.c, files",
     JOURNAL: "minimal.c, journal",
-    NO_SYNC: "minimal.c, no sync",
     LEADERS: "minimal.c, three leaders",
     LEADERS_NO_SYNC: "minimal.c, three leaders, no sync",
     WORK: "minimal.c, work",
@@ -118,7 +117,7 @@ class MinimalPeer(Peer):
     def __init__(self, name: str, binary: Path, folder: Path, port: int, count: int) -> None:
         super().__init__(name, binary, folder, port, count if name in LEADER_PEERS else 1)
         self.count = count
-        self.arguments = OPTIONS.get(name, [name]) + (["replicas"] if count > 1 else [])
+        self.arguments = OPTIONS.get(name, [name]) + (["replicas"] if count > len(self.ids) else [])
 
     def format(self, n: int, *_: str) -> None:
         self.data(n).mkdir()
@@ -128,7 +127,7 @@ class MinimalPeer(Peer):
             self.start_process(n)
 
     def start_process(self, n: int) -> None:
-        command = [str(compiled("minimal", "-lssl", "-lcrypto")), str(self.port + n), str(self.data(n)), *self.arguments]
+        command = [str(minimal_broker()), str(self.port + n), str(self.data(n)), *self.arguments]
         if len(self.ids) > 1:
             command.append(f"node={n}")
         path = Path(self.path(n)) / "node.log"

@@ -23,13 +23,23 @@ def compiled(name: str, *libraries: str) -> Path:
     return binary
 
 
+def install_library(header: str, package: str) -> None:
+    if subprocess.run(["cc", "-E", "-"], input=f"#include <{header}>".encode(), capture_output=True).returncode:
+        subprocess.run(["apt-get", "update", "-q"], check=True, stdout=sys.stderr)
+        install = ["apt-get", "install", "-qy", "--no-install-recommends", package]
+        subprocess.run(install, check=True, stdout=sys.stderr, env=os.environ | {"DEBIAN_FRONTEND": "noninteractive"})
+
+
 @functools.cache
 def load_generator() -> Path:
-    if subprocess.run(["cc", "-E", "-"], input=b"#include <librdkafka/rdkafka.h>", capture_output=True).returncode:
-        subprocess.run(["apt-get", "update", "-q"], check=True, stdout=sys.stderr)
-        install = ["apt-get", "install", "-qy", "--no-install-recommends", "librdkafka-dev"]
-        subprocess.run(install, check=True, stdout=sys.stderr, env=os.environ | {"DEBIAN_FRONTEND": "noninteractive"})
+    install_library("librdkafka/rdkafka.h", "librdkafka-dev")
     return compiled("loadgen", "-lrdkafka")
+
+
+@functools.cache
+def minimal_broker() -> Path:
+    install_library("isa-l/crc.h", "libisal-dev")
+    return compiled("minimal", "-lssl", "-lcrypto", "-lisal")
 
 
 def plot_python() -> Path:
