@@ -16,7 +16,8 @@
  *   tls=PEM_FILE  TLS, and a SASL exchange that checks nothing.
  *
  * It acknowledges and serves a batch once that is synced. By default, all partitions of a topic share one file, FOLDER/TOPIC-PARTITIONS/0.log,
- * which the caller creates. It keeps no index or producer state, never recovers, and expects one producer and one consumer per topic at a time. */
+ * which the caller creates. It has no index files or producer state, and never recovers.
+ * It expects acks=all, and one producer and one consumer per topic at a time. */
 #define _GNU_SOURCE
 #include <aio.h>
 #include <arpa/inet.h>
@@ -422,7 +423,7 @@ static void forward(struct topic *topic, struct input topics) {
     out->size = 0;
 }
 
-/* With one small message in flight, a send never blocks. */
+/* What is in flight, 256 KiB and one request, must fit the socket's buffers. Otherwise two nodes could block each other. */
 static void replicate(struct topic *topic) {
     for (struct link *it = topic->links; it < topic->links + nodes - 1; it++)
         if (it->confirmed == it->sent) it->sent = dequeue(&it->unsent, topic->written, &topic->response) ?: it->sent;

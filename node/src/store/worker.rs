@@ -121,7 +121,7 @@ impl Worker {
                 log.enqueue_call(move |log| committer.sync(log, op));
             }),
             StoreOp::Clean { log, dirty, until, terms, peers_cleaned } => {
-                let order = Order { dirty, until, terms, peers_cleaned };
+                let order = Order { dirty, until, terms: terms.into(), peers_cleaned };
                 self.write(log, op, |log, op| log.enqueue_call(move |log| compaction::begin(log, op, order)));
             }
             StoreOp::Roll { log, at } => self.change(log, op, move |committer, log, op| async move {

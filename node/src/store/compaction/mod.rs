@@ -41,7 +41,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(crate) struct Order {
     pub(crate) dirty: Offset,
     pub(crate) until: Offset,
-    pub(crate) terms: Box<Terms>,
+    pub(crate) terms: Arc<Terms>,
     pub(crate) peers_cleaned: Offset,
 }
 

@@ -77,13 +77,13 @@ impl<'a> Decoder<'a> {
     }
 
     /// [`left_of`](klamm_core::log::clean::left_of).
-    pub(crate) async fn left_of(&mut self, batch: &Batch, newest: &Arc<Newest>, terms: &Terms) -> Result<Left, StoreFault> {
+    pub(crate) async fn left_of(&mut self, batch: &Batch, newest: &Arc<Newest>, terms: &Arc<Terms>) -> Result<Left, StoreFault> {
         if self.admit_inline(batch)
             && let Ok(left) = left_of_within(batch, newest, terms, &mut self.inline)
         {
             return Ok(left);
         }
-        let state = (batch.clone(), Arc::clone(newest), terms.clone());
+        let state = (batch.clone(), Arc::clone(newest), Arc::clone(terms));
         Ok(self.hand_over(state, |(batch, newest, terms), work| left_of_within(batch, newest, terms, work)).await?.1)
     }
 
@@ -150,6 +150,7 @@ mod tests {
             let (wall, producers, newest) = (Timestamp(0), std::collections::BTreeSet::new(), Arc::new(newest));
             let terms =
                 Terms { wall, delete_retention_ms: 0, keeps_tombstones: false, producers, segment_bytes: 1 << 20, key_bytes: 1 << 20 };
+            let terms = Arc::new(terms);
             for offset in 0..8 {
                 let left = if offset == 7 { Left::Whole } else { Left::Nothing };
                 assert_eq!(observe(decoder.left_of(&batch(offset), &newest, &terms)).await, (left, offset % 4 == 3), "offset {offset}");
