@@ -1,6 +1,7 @@
 """Control of the page cache, and the disk's own speed."""
 
 import json
+import mmap
 import os
 import subprocess
 import tempfile
@@ -28,6 +29,11 @@ def touch_memory(folder: Path, size: int) -> None:
     with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
         for _ in range(size // MIB):
             file.write(BLOCK)
+
+
+def touch_memory_without_io(size: int) -> None:
+    """As `touch_memory`, for use while latency is measured: a large file would be written back."""
+    mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_POPULATE).close()
 
 
 def wait_until_calm(folder: Path, seconds: float = 4) -> None:

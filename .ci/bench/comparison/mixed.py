@@ -71,9 +71,12 @@ def cold_backlog(peer: Peer, size: int) -> Figures:
         before = usage.bytes_read_from_disk(pid)
         with client.connected(peer, "consume", topic, LARGE_QUEUE, records=records, timeout=LIMIT_SECONDS) as reader:
 
-            def read() -> None:
+            def read() -> float:
+                disk.touch_memory_without_io(size)
+                start = time.monotonic()
                 reader.start()
                 reader.finish()
+                return start
 
             figures = during(peer, read)
         from_disk = usage.bytes_read_from_disk(pid) - before
