@@ -3,6 +3,7 @@
 #[cfg(feature = "http")]
 pub(crate) mod background;
 pub(crate) mod blocking;
+pub(crate) mod bulk;
 pub mod clock;
 pub mod descriptors;
 pub mod fs;

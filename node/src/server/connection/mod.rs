@@ -119,7 +119,7 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
         return;
     }
     debug!(target: LOG_TARGET, %conn, %peer, "connected");
-    let flow = Flow::new();
+    let flow = Arc::new(Flow::new());
     // Both halves in one task: neither outlives the other, and a wake-up serves both.
     let end = tokio::select! {
         biased;

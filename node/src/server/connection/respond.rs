@@ -15,6 +15,7 @@ use klamm_core::wire::Chunk;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -46,7 +47,7 @@ struct Memory {
 /// Sends responses in the order they come, until the connection ends.
 pub(super) async fn respond<F: Fs<File: Sendable>>(
     shared: &Shared<F>,
-    flow: &Flow,
+    flow: &Arc<Flow>,
     mut sender: Sender<F>,
     mut responses: mpsc::UnboundedReceiver<Out>,
 ) -> End {
@@ -88,9 +89,10 @@ pub(super) async fn respond<F: Fs<File: Sendable>>(
                 }
             }
         };
-        if let Err(error) = sent {
-            return End::quiet(format!("cannot send the response: {error}"));
-        }
+        sender = match sent {
+            Ok(sender) => sender,
+            Err(error) => return End::quiet(format!("cannot send the response: {error}")),
+        };
         let now = shared.clock.at();
         flow.answered(std::mem::take(&mut current.requests), |request| {
             shared.meter.record(request.api, now.since(request.at));

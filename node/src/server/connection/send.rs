@@ -2,6 +2,7 @@
 
 use super::flow::Flow;
 use crate::store::{Awaited, Files, Pacer};
+use crate::sys::bulk;
 use crate::sys::fs::{File, Fs};
 use crate::sys::net::{Sendable, Writer, write_memory};
 use klamm_core::probe;
@@ -13,6 +14,8 @@ use std::sync::Arc;
 
 /// How much of a file is sent before others get their turn.
 const TURN_BYTES: usize = 512 << 10;
+/// Responses with more than this in files are sent by the bulk threads.
+const BULK_BYTES: u64 = 256 << 10;
 
 /// The sending side of a connection.
 pub(crate) struct Sender<F: Fs> {
@@ -29,7 +32,16 @@ impl<F: Fs<File: Sendable>> Sender<F> {
     ///
     /// # Errors
     /// The connection broke, or a file was gone or shorter than promised: then the peer cannot tell where the answer ends, so close.
-    pub(super) async fn send(&mut self, chunks: &mut VecDeque<Chunk>, flow: &Flow) -> io::Result<()> {
+    pub(super) async fn send(mut self, chunks: &mut VecDeque<Chunk>, flow: &Arc<Flow>) -> io::Result<Self> {
+        if chunks.iter().filter_map(in_file).map(|region| u64::from(region.len)).sum::<u64>() <= BULK_BYTES {
+            return self.send_here(chunks, flow).await.map(|()| self);
+        }
+        let (mut chunks, flow) = (std::mem::take(chunks), Arc::clone(flow));
+        // Boxed, so that the future of every connection does not grow by it.
+        bulk::run(Box::pin(async move { self.send_here(&mut chunks, &flow).await.map(|()| self) })).await
+    }
+
+    async fn send_here(&mut self, chunks: &mut VecDeque<Chunk>, flow: &Flow) -> io::Result<()> {
         let mut awaited = None;
         while let Some(first) = chunks.front() {
             if let Chunk::Region(region) = *first {
