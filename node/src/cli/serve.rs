@@ -17,6 +17,7 @@ use crate::preflight::{self, Inspection};
 use crate::security::Security;
 use crate::server::node::Viewer;
 use crate::store::{CLEAN_FILE, Identity, takeover};
+use crate::sys::bulk;
 use crate::{Node, Sizes, Stopped, World};
 use clap::Args;
 use klamm_core::client::io::Address;
@@ -98,6 +99,7 @@ impl Serve {
         let inspection = preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
         descriptors::raise();
         take_guard_away();
+        bulk::start();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .on_thread_start(take_guard_away)
             .worker_threads(workers())

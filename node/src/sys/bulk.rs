@@ -8,8 +8,11 @@ pub(crate) async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send 
     work.await
 }
 
+#[cfg(madsim)]
+pub(crate) fn start() {}
+
 #[cfg(not(madsim))]
-pub(crate) use real::run;
+pub(crate) use real::{run, start};
 
 #[cfg(not(madsim))]
 mod real {
@@ -26,14 +29,24 @@ mod real {
         Builder::new_multi_thread().worker_threads(threads).thread_name("bulk").enable_time().build().expect("the system starts a thread")
     });
 
+    /// Otherwise they start at their first use, when the process may have reached its limit of threads.
+    pub(crate) fn start() {
+        LazyLock::force(&RUNTIME);
+    }
+
     struct Running<W, T> {
         work: Arc<Mutex<Option<Pin<Box<W>>>>>,
         task: JoinHandle<T>,
     }
 
-    /// Drives `work` on these threads. Dropping the future drops `work` at once, or as soon as its current poll ends.
+    /// Polls `work` once in place, so that this is pending only if `work` is, and drives the rest on these threads.
+    /// Dropping the future drops `work` at once, or as soon as its current poll ends.
     pub(crate) async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
-        let work = Arc::new(Mutex::new(Some(Box::pin(work))));
+        let mut work = Box::pin(work);
+        if let Poll::Ready(outcome) = poll_fn(|cx| Poll::Ready(work.as_mut().poll(cx))).await {
+            return outcome;
+        }
+        let work = Arc::new(Mutex::new(Some(work)));
         let shared = Arc::clone(&work);
         let task = RUNTIME.spawn(poll_fn(move |cx| {
             shared.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map_or(Poll::Pending, |work| work.as_mut().poll(cx))
@@ -54,12 +67,24 @@ mod real {
 #[cfg(all(test, not(madsim)))]
 mod tests {
     use super::*;
+    use crate::sys::limiter::tests::poll;
+    use std::pin::pin;
     use std::sync::Arc;
 
     #[tokio::test]
-    async fn work_runs_on_another_thread() {
-        let name = run(async { std::thread::current().name().map(str::to_owned) }).await;
-        assert_eq!(name.as_deref(), Some("bulk"));
+    async fn work_continues_on_another_thread() {
+        let thread = run(async {
+            tokio::task::yield_now().await;
+            std::thread::current()
+        });
+        assert_eq!(thread.await.name(), Some("bulk"));
+    }
+
+    /// A connection whose send is pending may be closed as a slow reader.
+    #[test]
+    fn work_that_does_not_wait_ends_in_the_first_poll() {
+        let thread = poll(pin!(run(async { std::thread::current().id() })));
+        assert_eq!(thread, Some(std::thread::current().id()));
     }
 
     #[tokio::test]
@@ -68,6 +93,7 @@ mod tests {
         let (held, (started, has_started)) = (Arc::clone(&resource), tokio::sync::oneshot::channel());
         let work = run(async move {
             let _held = held;
+            tokio::task::yield_now().await;
             started.send(()).expect("the receiver exists");
             std::future::pending::<()>().await;
         });
