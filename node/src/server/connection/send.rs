@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// How much of a file is sent before others get their turn.
 const TURN_BYTES: usize = 512 << 10;
-/// Responses with more than this in files are sent by the bulk threads.
+/// Responses with more than this in files continue on the bulk threads, unless they are sent at once.
 const BULK_BYTES: u64 = 256 << 10;
 
 /// The sending side of a connection.
