@@ -194,7 +194,7 @@ impl<'a> Unsent<'a> {
 
     fn end(&self) -> End {
         let bytes = self.records.amount() + self.other.amount();
-        End::fault(format!("the client reads too slowly: its responses hold {bytes} bytes, and the memory for unsent responses is used up"))
+        End::fault(format!("the memory for unsent responses is used up, and those for this client hold {bytes} bytes"))
     }
 }
 
