@@ -17,7 +17,7 @@ use crate::preflight::{self, Inspection};
 use crate::security::Security;
 use crate::server::node::Viewer;
 use crate::store::{CLEAN_FILE, Identity, takeover};
-use crate::sys::bulk;
+use crate::sys::{bulk, host};
 use crate::{Node, Sizes, Stopped, World};
 use clap::Args;
 use klamm_core::client::io::Address;
@@ -102,7 +102,7 @@ impl Serve {
         bulk::start();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .on_thread_start(take_guard_away)
-            .worker_threads(workers())
+            .worker_threads(host::worker_threads())
             .max_blocking_threads(BLOCKING_THREADS)
             .enable_all()
             .build()
@@ -288,12 +288,6 @@ fn take_guard_away() {
         let named = klamm_core::probe::Mutation::ALL.iter().copied().find(|mutant| mutant.name() == name);
         klamm_core::probe::activate(Some(named.expect("MUTANT names a mutant of `cargo sim mutants`")));
     }
-}
-
-/// Threads for connections and decisions: a core is left to the store, which has its own threads. More threads than cores take each other's
-/// work, and wake up for it in vain.
-fn workers() -> usize {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1).max(1)
 }
 
 /// Formats empty folders as a cluster of one node.

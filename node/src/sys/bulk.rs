@@ -25,7 +25,7 @@ mod real {
 
     /// Sockets stay registered with the runtime that opened them.
     static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
-        let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1).max(1);
+        let threads = crate::sys::host::worker_threads();
         Builder::new_multi_thread().worker_threads(threads).thread_name("bulk").enable_time().build().expect("the system starts a thread")
     });
 

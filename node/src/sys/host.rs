@@ -1,4 +1,4 @@
-//! This machine's name.
+//! This machine's name and size.
 
 use super::net;
 use std::sync::OnceLock;
@@ -18,4 +18,9 @@ pub fn host_name() -> String {
 pub(crate) fn kernel_host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     if name.is_empty() { "localhost".to_owned() } else { name }
+}
+
+/// The threads of a runtime that serves connections. One core is left to the store's threads; more threads than cores would only wake each other.
+pub(crate) fn worker_threads() -> usize {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1).max(1)
 }
