@@ -23,6 +23,7 @@ from pathlib import Path
 
 import harness
 import security
+from comparison import memory
 from comparison.peers import MINIMAL, MinimalPeer
 from harness import Body, CheckError, Settings
 from security import DENY, LITERAL, PREFIXED, READ, WRITE, Authority, Connection, Listener, Login, SecureCluster, acl, expect
@@ -111,7 +112,8 @@ class Node(SecureCluster):
 
     def round(self, seconds: float, batch_bytes: int = FULL_BATCH) -> Figures:
         with self.topic() as topic:
-            produced = self.load(topic, seconds=seconds, bytes=ROUND_BYTES, batch_bytes=batch_bytes)
+            with memory.reserved(ROUND_BYTES):
+                produced = self.load(topic, seconds=seconds, bytes=ROUND_BYTES, batch_bytes=batch_bytes)
             fetched = self.load(topic, consume=True, bytes=produced.bytes)
         expect("bytes read back", fetched.bytes, produced.bytes)
         return {

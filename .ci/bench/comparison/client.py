@@ -12,7 +12,7 @@ from pathlib import Path
 
 from harness import CheckError
 
-from . import disk, tools, usage
+from . import disk, memory, tools, usage
 from .peers import Peer
 from .results import Figures
 
@@ -93,13 +93,12 @@ def connected(peer: Peer, mode: str, topic: str, properties: Sequence[str], **op
             process.kill()
 
 
-def touch_memory(peer: Peer, records: int, size: int) -> None:
-    disk.touch_memory(Path(peer.folder), records * (size + RECORD_OVERHEAD_BYTES) * peer.count)
+def memory_for(peer: Peer, records: int, size: int) -> contextlib.AbstractContextManager[None]:
+    return memory.reserved(records * (size + RECORD_OVERHEAD_BYTES) * peer.count)
 
 
 def produce(peer: Peer, topic: str, records: int, size: int, *properties: str) -> Figures:
-    with connected(peer, "produce", topic, properties, records=records, size=size) as generator:
-        touch_memory(peer, records, size)
+    with connected(peer, "produce", topic, properties, records=records, size=size) as generator, memory_for(peer, records, size):
         generator.start()
         figures = generator.finish()
     return figures | {"written_mib_per_s": figures["records_per_s"] * size * peer.count / disk.MIB}
@@ -141,8 +140,7 @@ def tailing(peer: Peer, topic: str, rate: int, seconds: float, *properties: str)
 
 def end_to_end(peer: Peer, topic: str, rate: int, warmup: float, seconds: float, *properties: str) -> Figures:
     """The percentiles exclude the warm-up. Throughput and CPU cover all records, until the last one is received."""
-    with tailing(peer, topic, rate, warmup + seconds, *properties) as generator:
-        touch_memory(peer, int(rate * (warmup + seconds)), KIB)
+    with tailing(peer, topic, rate, warmup + seconds, *properties) as generator, memory_for(peer, int(rate * (warmup + seconds)), KIB):
         generator.start()
         figures = generator.finish()
     return figures | percentiles(read_latencies(peer)[int(rate * warmup) :])

@@ -1,7 +1,6 @@
 """Control of the page cache, and the disk's own speed."""
 
 import json
-import mmap
 import os
 import subprocess
 import tempfile
@@ -12,28 +11,12 @@ from pathlib import Path
 
 from harness import CheckError
 
-from . import tools
+from . import memory, tools
 from .results import Figures, progress
 
 MIB = 1 << 20
 BLOCK = os.urandom(MIB)
 STALL_SECONDS, CALM_LIMIT_SECONDS = 0.02, 30
-
-
-def touch_memory(folder: Path, size: int) -> None:
-    """Writes and deletes a file of `size` bytes.
-
-    A virtual machine may return free pages to its host, which makes their next use several times slower. A write that directly follows
-    this call reuses pages that are still mapped.
-    """
-    with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
-        for _ in range(size // MIB):
-            file.write(BLOCK)
-
-
-def touch_memory_without_io(size: int) -> None:
-    """As `touch_memory`, for use while latency is measured: a large file would be written back."""
-    mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_POPULATE).close()
 
 
 def wait_until_calm(folder: Path, seconds: float = 4) -> None:
@@ -62,8 +45,8 @@ def floor(folder: Path, *arguments: object) -> Figures:
 
 def append_rate(folder: Path, method: str, size: int) -> Figures:
     os.sync()
-    touch_memory(folder, size)
-    return floor(folder, "append", method, size // MIB)
+    with memory.reserved(size):
+        return floor(folder, "append", method, size // MIB)
 
 
 def rewrite(path: Path, pieces: int, keep_one_in: int) -> None:

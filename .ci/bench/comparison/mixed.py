@@ -9,7 +9,7 @@ from pathlib import Path
 
 from harness import TOPIC_RESOURCE, CheckError, accepted, require, retry
 
-from . import client, disk, usage
+from . import client, disk, memory, usage
 from .client import KIB, LARGE_QUEUE, LINGER_0
 from .load import RATE
 from .peers import FSYNC, KAFKA, MINIMAL, Peer
@@ -24,14 +24,18 @@ SEGMENTS, RECORDS_PER_KEY = 16, 4
 CLEANER_READ_BYTES, CLEANER_STEP_SECONDS = 8_000_000, 0.2
 
 
-def during(peer: Peer, interference: Callable[[], float | None]) -> Figures:
+def during(peer: Peer, interference: Callable[[], float | None], cached_bytes: int = 0) -> Figures:
     """The latency of the records that are due to be sent while `interference` runs.
 
-    An interference that starts after a delay returns its start time.
+    An interference that starts after a delay returns its start time. It adds up to `cached_bytes` to the page cache.
     """
     peer.settle()
     disk.wait_until_calm(Path(peer.folder))
-    with peer.topic("tail") as topic, client.tailing(peer, topic, RATE, WARMUP_SECONDS + 2 * LIMIT_SECONDS, LINGER_0) as tail:
+    with (
+        memory.reserved(cached_bytes),
+        peer.topic("tail") as topic,
+        client.tailing(peer, topic, RATE, WARMUP_SECONDS + 2 * LIMIT_SECONDS, LINGER_0) as tail,
+    ):
         tail.start()
         time.sleep(WARMUP_SECONDS)
         start = time.monotonic()
@@ -71,14 +75,11 @@ def cold_backlog(peer: Peer, size: int) -> Figures:
         before = usage.bytes_read_from_disk(pid)
         with client.connected(peer, "consume", topic, LARGE_QUEUE, records=records, timeout=LIMIT_SECONDS) as reader:
 
-            def read() -> float:
-                disk.touch_memory_without_io(size)
-                start = time.monotonic()
+            def read() -> None:
                 reader.start()
                 reader.finish()
-                return start
 
-            figures = during(peer, read)
+            figures = during(peer, read, size)
         from_disk = usage.bytes_read_from_disk(pid) - before
     if from_disk < 0.8 * size:
         raise CheckError(f"the backlog was not cold: {from_disk:,} of {size:,} bytes were read from disk")
@@ -116,7 +117,7 @@ def compaction(peer: Peer, size: int) -> Figures:
             retry("waiting for compaction", is_compacted, LIMIT_SECONDS)
             return start
 
-        figures = during(peer, compact)
+        figures = during(peer, compact, size)
         bytes_before, bytes_after = sum(before.values()), sum(segment_sizes(peer, topic, 1).values())
     if bytes_after > bytes_before / 2:
         raise CheckError(f"compaction left {bytes_after:,} of {bytes_before:,} bytes")
@@ -128,7 +129,7 @@ def rewrite(peer: Peer, size: int) -> Figures:
     with peer.topic("rewritten", [[1]]) as topic:
         client.fill(peer, topic, size // KIB)
         (path,) = peer.segments(topic, 1)
-        return during(peer, partial(disk.rewrite, path, SEGMENTS, RECORDS_PER_KEY))
+        return during(peer, partial(disk.rewrite, path, SEGMENTS, RECORDS_PER_KEY), size)
 
 
 def copy(peer: Peer, size: int) -> Figures:
@@ -136,7 +137,7 @@ def copy(peer: Peer, size: int) -> Figures:
     with peer.topic("copied", [[1]]) as topic:
         client.fill(peer, topic, size // KIB)
         path = peer.segments(topic, 1)[0]
-        return during(peer, partial(disk.copy, path, path.with_name("copy.log")))
+        return during(peer, partial(disk.copy, path, path.with_name("copy.log")), size)
 
 
 def replica_rebuild(peer: Peer, size: int) -> Figures:
@@ -154,7 +155,7 @@ def replica_rebuild(peer: Peer, size: int) -> Figures:
             if (copied := sum(segment_sizes(peer, topic, 3).values())) < size // KIB * KIB:
                 raise CheckError(f"node 3 joined the ISR with {copied:,} of {size:,} bytes")
 
-        return during(peer, rebuild)
+        return during(peer, rebuild, size)
 
 
 def run(results: Results, peers: Sequence[Peer], backlog_gb: float, quick: bool) -> None:
