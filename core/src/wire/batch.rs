@@ -277,7 +277,7 @@ impl Batch {
         if bytes.len() < length {
             return Err(BadBatch::Short);
         }
-        let actual = crc32c::crc32c(&bytes[CRC_FROM..length]);
+        let actual = crc_fast::crc32_iscsi(&bytes[CRC_FROM..length]);
         if actual != header.crc {
             return Err(BadBatch::Crc { stored: header.crc, actual });
         }
