@@ -16,7 +16,7 @@ pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'st
 /// Drives a future that makes blocking calls, on threads of its own.
 #[cfg(not(madsim))]
 pub(crate) fn spawn_thread(name: String, task: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
-    super::thread_pair::spawn(&name, &tokio::runtime::Handle::current(), Box::pin(task))
+    super::thread_group::spawn(&name, &tokio::runtime::Handle::current(), Box::pin(task))
 }
 
 #[cfg(madsim)]

@@ -14,4 +14,4 @@ pub mod net;
 pub(crate) mod offload;
 pub(crate) mod random;
 mod syscalls;
-mod thread_pair;
+mod thread_group;

@@ -1,6 +1,6 @@
 //! The blocking threads of one log directory. A disk that hangs takes only these.
 
-use crate::sys::thread_pair;
+use crate::sys::thread_group;
 use std::cell::Cell;
 use std::fs::File;
 use std::io;
@@ -53,9 +53,9 @@ impl Threads {
         tokio::task::unconstrained(self.runtime().spawn_blocking(work)).await.unwrap_or_else(|lost| Err(io::Error::other(lost)))
     }
 
-    /// Like `run`, on the caller's own thread if that belongs to a pair and the other one is not blocked.
+    /// Like `run`, on the caller's own group of threads if it has one with a thread to spare.
     pub(super) async fn run_here<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-        let here = if Arc::strong_count(&self.occupants) > 1 { Err(work) } else { thread_pair::run_after_poll(work) };
+        let here = if Arc::strong_count(&self.occupants) > 1 { Err(work) } else { thread_group::run_after_poll(work) };
         match here {
             Ok(result) => result.await.unwrap_or_else(|lost| Err(io::Error::other(lost))),
             Err(work) => self.run(work).await,
