@@ -763,7 +763,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Boolean,
         default: Some("false"),
         valid: Valid::Any,
-        doc: "Has no effect: klamm never preallocates segments.",
+        doc: "Has no effect: a segment file is never longer than its records.",
     },
     Key {
         name: "log.recovery.interval.bytes",

@@ -6,7 +6,7 @@ use super::topic;
 const SETTINGS: [(&str, &str); 3] = [
     ("compression.lz4.level", "LZ4 always compresses at its fast level"),
     ("index.interval.bytes", "indexes always have an entry about every 4096 bytes; the value only affects when a segment rolls"),
-    ("preallocate", "segments are never preallocated"),
+    ("preallocate", "a segment file is never longer than its records"),
 ];
 
 /// What happens instead, if `name` is such a topic configuration or the broker property behind one, and `value` is not its default.

@@ -266,7 +266,7 @@ pub(super) const KEYS: &[TopicKey] = &[
             kind: Kind::Boolean,
             default: Some("false"),
             valid: Valid::Any,
-            doc: "Has no effect: klamm never preallocates segments.",
+            doc: "Has no effect: a segment file is never longer than its records.",
         },
         server: &[("log.preallocate", Unit::Same)],
         is_internal: false,

@@ -2,13 +2,13 @@
 #![cfg(not(madsim))]
 
 #[cfg(target_os = "linux")]
-pub(crate) use linux::{evict, is_cached, prefetch, read_if_cached, send_file, send_flags, start_writeback};
+pub(crate) use linux::{evict, is_cached, preallocate, prefetch, read_if_cached, send_file, send_flags, start_writeback};
 #[cfg(not(target_os = "linux"))]
-pub(crate) use portable::{evict, is_cached, prefetch, read_if_cached, send_file, send_flags, start_writeback};
+pub(crate) use portable::{evict, is_cached, preallocate, prefetch, read_if_cached, send_file, send_flags, start_writeback};
 
 #[cfg(target_os = "linux")]
 mod linux {
-    use rustix::fs::{Advice, fadvise};
+    use rustix::fs::{Advice, FallocateFlags, StatFs, fadvise, fallocate, fstatfs};
     use rustix::io::{Errno, ReadWriteFlags, preadv2};
     use rustix::net::SendFlags;
     use std::ffi::{c_int, c_uint};
@@ -17,6 +17,7 @@ mod linux {
     use std::os::fd::BorrowedFd;
 
     const SYNC_FILE_RANGE_WRITE: c_uint = 2;
+    const EXT4_SUPER_MAGIC: rustix::fs::FsWord = 0xEF53;
 
     #[expect(unsafe_code, reason = "rustix lacks this call, which takes no pointer")]
     unsafe extern "C" {
@@ -45,6 +46,15 @@ mod linux {
 
     pub(crate) fn evict(file: BorrowedFd<'_>, at: u64, len: u64) {
         let _ = fadvise(file, at, NonZeroU64::new(len), Advice::DontNeed);
+    }
+
+    /// Hints that these bytes will be written, if more than `min_free` bytes are free. Only ext4 gets the hint: XFS allocates ahead by itself, and
+    /// Btrfs would stop compressing the file.
+    pub(crate) fn preallocate(file: BorrowedFd<'_>, at: u64, len: u64, min_free: u64) {
+        let has_room = |stat: &StatFs| u64::try_from(stat.f_bsize).is_ok_and(|block| stat.f_bavail.saturating_mul(block) > min_free);
+        if fstatfs(file).is_ok_and(|stat| stat.f_type == EXT4_SUPER_MAGIC && has_room(&stat)) {
+            let _ = fallocate(file, FallocateFlags::KEEP_SIZE, at, len);
+        }
     }
 
     /// With `more`, the system may wait for what follows before it sends a packet.
@@ -82,6 +92,8 @@ mod portable {
 
     pub(crate) fn evict(_: BorrowedFd<'_>, _: u64, _: u64) {}
 
+    pub(crate) fn preallocate(_: BorrowedFd<'_>, _: u64, _: u64, _: u64) {}
+
     /// Rust programs ignore SIGPIPE, so no flag is needed against it.
     pub(crate) fn send_flags(_: bool) -> SendFlags {
         SendFlags::empty()
@@ -108,7 +120,7 @@ mod tests {
                 fn file_with(name: &str, content: &[u8]) -> std::fs::File {
                     let path = std::env::temp_dir().join(format!("klamm-{}-{name}-{}", stringify!($system), std::process::id()));
                     std::fs::write(&path, content).unwrap();
-                    let file = std::fs::File::open(&path).unwrap();
+                    let file = std::fs::File::options().read(true).write(true).open(&path).unwrap();
                     std::fs::remove_file(path).unwrap();
                     file
                 }
@@ -144,10 +156,18 @@ mod tests {
                 fn hints_lose_no_unsynced_bytes() {
                     let (content, mut read) = (vec![7; 1 << 20], Vec::new());
                     let mut file = file_with("hints", &content);
+                    preallocate(file.as_fd(), 1 << 19, 1 << 20, 0);
                     start_writeback(file.as_fd(), 0, 1 << 19);
                     evict(file.as_fd(), 0, 1 << 20);
                     file.read_to_end(&mut read).unwrap();
                     assert!(read == content);
+                }
+
+                #[test]
+                fn nothing_is_preallocated_when_space_is_short() {
+                    let file = file_with("short", b"");
+                    preallocate(file.as_fd(), 0, 1 << 20, u64::MAX);
+                    assert_eq!(rustix::fs::fstat(&file).unwrap().st_blocks, 0);
                 }
 
                 #[test]

@@ -45,6 +45,26 @@ fn pieces_are_written_in_order_and_reads_end_with_the_file() {
 }
 
 #[test]
+fn large_appends_add_only_their_bytes_also_after_a_truncation() {
+    let dir = TempDir::new("appends");
+    block_on(async {
+        let file = Disk::new(&dir.0).unwrap().open("a", Open::New).await.unwrap();
+        let mut expected = Vec::new();
+        for byte in 1..30 {
+            if byte == 20 {
+                expected.truncate(1_500_000);
+                file.set_len(1_500_000).await.unwrap();
+            }
+            let piece = Bytes::from(vec![byte; 150_001]);
+            file.append_at(expected.len() as u64, std::slice::from_ref(&piece)).await.unwrap();
+            expected.extend(piece);
+            assert_eq!(file.size().await.unwrap(), expected.len() as u64);
+        }
+        assert!(std::fs::read(dir.0.join("a")).unwrap() == expected);
+    });
+}
+
+#[test]
 fn what_was_dropped_from_memory_is_cold_until_it_is_warmed() {
     let dir = TempDir::new("cold");
     block_on(async {

@@ -67,7 +67,7 @@ impl Log {
             if !gaps.is_empty() {
                 Box::pin(self.extend_layout(base, &mut gaps)).await?;
             }
-            file.write_at(position, &pieces).await
+            file.append_at(position, &pieces).await
         };
         if let Err(error) = written.await {
             let fault = self.dir.fault("writing", &path(), &error);

@@ -120,6 +120,7 @@ pub(crate) trait DynFs: Send + Sync {
 /// The methods of [`File`].
 pub(crate) trait DynFile: Any + Send + Sync {
     fn write_at<'a>(&'a self, at: u64, pieces: &'a [Bytes]) -> Io<'a, ()>;
+    fn append_at<'a>(&'a self, at: u64, pieces: &'a [Bytes]) -> Io<'a, ()>;
     fn read_at(&self, at: u64, len: usize) -> Io<'_, Bytes>;
     fn set_len(&self, len: u64) -> Io<'_, ()>;
     fn sync(&self) -> Io<'_, ()>;
@@ -180,6 +181,9 @@ impl<F: Fs> DynFs for Erased<F> {
 impl<F: File> DynFile for Erased<F> {
     fn write_at<'a>(&'a self, at: u64, pieces: &'a [Bytes]) -> Io<'a, ()> {
         Box::pin(self.0.write_at(at, pieces))
+    }
+    fn append_at<'a>(&'a self, at: u64, pieces: &'a [Bytes]) -> Io<'a, ()> {
+        Box::pin(self.0.append_at(at, pieces))
     }
     fn read_at(&self, at: u64, len: usize) -> Io<'_, Bytes> {
         Box::pin(self.0.read_at(at, len))

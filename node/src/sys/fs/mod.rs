@@ -10,6 +10,8 @@ mod erased;
 #[cfg(not(madsim))]
 mod lock;
 #[cfg(not(madsim))]
+mod preallocate;
+#[cfg(not(madsim))]
 mod shortage;
 #[cfg(not(madsim))]
 mod spare;
@@ -112,6 +114,10 @@ pub trait Fs: Clone + Send + Sync + 'static {
 pub trait File: Clone + Send + Sync + 'static {
     /// Writes the pieces one behind the other from byte `at`. After an error any part of them may be there.
     fn write_at(&self, at: u64, pieces: &[Bytes]) -> impl Future<Output = io::Result<()>> + Send;
+    /// Like `write_at`, at the end of a file that keeps growing. It may allocate disk space beyond the new end.
+    fn append_at(&self, at: u64, pieces: &[Bytes]) -> impl Future<Output = io::Result<()>> + Send {
+        self.write_at(at, pieces)
+    }
     /// Reads `len` bytes from byte `at`; fewer only where the file ends.
     fn read_at(&self, at: u64, len: usize) -> impl Future<Output = io::Result<Bytes>> + Send;
     /// Cuts the file, or lengthens it by zeros.
@@ -148,7 +154,7 @@ mod real {
     use super::lock::Lock;
     use super::spare::{Claim, SPARE_FILE, Spare};
     use super::threads::{Closer, Threads};
-    use super::{Entry, File, Fs, Open, Space, shortage};
+    use super::{Entry, File, Fs, Open, Space, preallocate, shortage};
     use crate::sys::syscalls;
     use crate::telemetry::latency::Histogram;
     use bytes::Bytes;
@@ -413,13 +419,30 @@ mod real {
         }
     }
 
-    impl File for DiskFile {
-        async fn write_at(&self, at: u64, pieces: &[Bytes]) -> io::Result<()> {
-            if pieces.iter().map(Bytes::len).sum::<usize>() <= WRITE_IN_PLACE_BYTES {
+    impl DiskFile {
+        async fn write(&self, at: u64, pieces: &[Bytes], is_append: bool) -> io::Result<()> {
+            let len = pieces.iter().map(Bytes::len).sum::<usize>();
+            if len <= WRITE_IN_PLACE_BYTES {
                 return self.spare.retry(self.claim, || write_all(&self.file, at, pieces));
             }
             let (file, spare, claim, pieces) = (Arc::clone(&self.file), Arc::clone(&self.spare), self.claim, pieces.to_vec());
-            self.from.wait_here(move || spare.retry(claim, || write_all(&file, at, &pieces))).await
+            let write = move || {
+                if is_append {
+                    preallocate::before_append(&file, at, len as u64);
+                }
+                spare.retry(claim, || write_all(&file, at, &pieces))
+            };
+            self.from.wait_here(write).await
+        }
+    }
+
+    impl File for DiskFile {
+        async fn write_at(&self, at: u64, pieces: &[Bytes]) -> io::Result<()> {
+            self.write(at, pieces, false).await
+        }
+
+        async fn append_at(&self, at: u64, pieces: &[Bytes]) -> io::Result<()> {
+            self.write(at, pieces, true).await
         }
 
         async fn read_at(&self, at: u64, len: usize) -> io::Result<Bytes> {
