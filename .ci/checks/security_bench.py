@@ -1,7 +1,7 @@
 """Measures the cost of security on one node of Kafka and of klamm, with SASL_SSL, PLAIN and ACLs. It needs an idle machine.
 
   throughput   A franz-go client writes 1 KiB records with acks=all to six partitions, and reads them back. Kafka is warmed up first.
-               The last peer is minimal.c of .ci/bench/compare, which only decrypts, writes and syncs.
+               The last peer is minimal.c of .ci/bench/compare, which only decrypts, verifies batches, and writes and syncs a file for each partition.
   acls         The same load on klamm with two ACLs and with many, in full batches and with one record per batch.
   connections  The growth of a new node's resident memory with idle, authenticated TLS connections.
   quotas       The rates that a producer and a consumer achieve under producer_byte_rate and consumer_byte_rate.
@@ -24,7 +24,7 @@ from pathlib import Path
 import harness
 import security
 from comparison import memory
-from comparison.peers import MINIMAL, MinimalPeer
+from comparison.peers import FILES, MinimalPeer
 from harness import Body, CheckError, Settings
 from security import DENY, LITERAL, PREFIXED, READ, WRITE, Authority, Connection, Listener, Login, SecureCluster, acl, expect
 
@@ -126,9 +126,9 @@ class Node(SecureCluster):
 
 class MinimalNode(Node):
     def __init__(self, folder: Path, port: int) -> None:
-        self.peer = MinimalPeer(MINIMAL, Path(), folder / "peer", port, 1)
+        self.peer = MinimalPeer(FILES, Path(), folder / "peer", port, 1)
         self.port, self.processes, self.authority = port, self.peer.processes, Authority(folder, "authority")
-        self.peer.arguments = [f"tls={self.authority.issue('node', '/CN=node').store}"]
+        self.peer.arguments.append(f"tls={self.authority.issue('node', '/CN=node').store}")
         self.peer.start_brokers()
 
     @contextlib.contextmanager

@@ -9,14 +9,14 @@ from pathlib import Path
 
 from . import client, disk
 from .client import JAVA, KIB, LARGE_QUEUE, LINGER_0, NO_STICKY_PARTITION
-from .peers import FILES, JOURNAL, KAFKA, LEADER_PEERS, MINIMAL_PEERS, WIDE_PARTITIONS, Peer
+from .peers import FILES, FILES_NO_SYNC, JOURNAL, KAFKA, LEADER_PEERS, MINIMAL_PEERS, WIDE_PARTITIONS, Peer
 from .results import Figures, Results, progress
 
 RATE = 2000
 WIDE_TOPIC = "wide"
 PRODUCE_1_KIB = "produce 1 KiB"
-# The layouts of minimal.c for many partitions. They take part in one case.
-WIDE_LAYOUTS = (FILES, JOURNAL)
+# The layouts of minimal.c with a file for each partition. They take part only in throughput cases.
+WIDE_LAYOUTS = (FILES, FILES_NO_SYNC, JOURNAL)
 # The methods of floor.c.
 APPENDS = {"sync": "page cache", "writeback": "page cache, early writeback", "direct": "direct I/O", "uring": "direct I/O with io_uring"}
 # Six of them fill one request of the Java producer. Its default is 16 KiB.
@@ -113,7 +113,7 @@ def narrow_throughput(results: Results, peers: Sequence[Peer], sizes: Sizes) -> 
     for method, name in APPENDS.items() if peers[0].count == 1 else ():
         measure = partial(disk.append_rate, Path(peers[0].folder), method, sizes.records_1_kib * KIB)
         results.record("disk", f"append, {name}", "disk", 1, measure)
-    peers = [peer for peer in peers if peer.name not in (*WIDE_LAYOUTS, *LEADER_PEERS)]
+    peers = [peer for peer in peers if peer.name not in (JOURNAL, *LEADER_PEERS)]
     for peer in peers:
         throughput(results, peer, "100 B", sizes.records_100_b, 100)
     for peer in peers:

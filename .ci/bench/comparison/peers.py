@@ -17,6 +17,7 @@ from .tools import HERE, minimal_broker
 FSYNC, PAGE_CACHE, OLD, KAFKA, MINIMAL = "fsync", "page-cache", "old", "kafka", "minimal"
 # Options of minimal.c.
 HAND_OFF, FILES, JOURNAL, NO_SYNC, VERIFY = "hand-off", "files", "journal", "no-sync", "verify"
+FILES_NO_SYNC = "files-no-sync"
 # One process of minimal.c for each node, with klamm's layout and an equal share of the leaders. They take part only in latency cases.
 LEADERS, LEADERS_NO_SYNC = "leaders", "leaders-no-sync"
 # The same, where each replica takes about as much CPU time for a small batch as klamm in page-cache mode.
@@ -27,11 +28,11 @@ LEADER_PEERS = {
     WORK: [HAND_OFF, JOURNAL, VERIFY, "work=100"],
     WORK_NO_SYNC: [HAND_OFF, FILES, VERIFY, NO_SYNC, "work=100"],
 }
-OPTIONS = {MINIMAL: [], FILES: [FILES, VERIFY], JOURNAL: [JOURNAL, VERIFY], **LEADER_PEERS}
+OPTIONS = {MINIMAL: [], FILES: [FILES, VERIFY], FILES_NO_SYNC: [FILES, VERIFY, NO_SYNC], JOURNAL: [JOURNAL, VERIFY], **LEADER_PEERS}
 # The cluster sizes at which each is measured.
 MINIMAL_PEERS = {
     **dict.fromkeys((MINIMAL, WORK), (1, 3)),
-    **dict.fromkeys((HAND_OFF, FILES, JOURNAL), (1,)),
+    **dict.fromkeys((HAND_OFF, FILES, FILES_NO_SYNC, JOURNAL), (1,)),
     **dict.fromkeys((LEADERS, LEADERS_NO_SYNC, WORK_NO_SYNC), (3,)),
 }
 # In the order of the report.
@@ -43,6 +44,7 @@ TITLES = {
     MINIMAL: "minimal.c",
     HAND_OFF: "minimal.c, hand-off",
     FILES: "minimal.c, files",
+    FILES_NO_SYNC: "minimal.c, files, no sync",
     JOURNAL: "minimal.c, journal",
     LEADERS: "minimal.c, three leaders",
     LEADERS_NO_SYNC: "minimal.c, three leaders, no sync",
