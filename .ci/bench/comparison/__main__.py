@@ -12,7 +12,8 @@
 
 The peer `minimal` is minimal.c: the least that a broker must do to sync each record, on one or three replicas, before it acknowledges it.
 The peers `hand-off`, `files` and `journal` are that program with those options; the last two also verify each batch. `leaders` has a
-process for each node, with a hand-off and a journal, and `work` also spends 100 µs on each batch. These two and `files` have a `-no-sync` variant.
+process for each node, with a hand-off and a journal, and `work` also spends 100 µs on each batch.
+These two and `files` have a `-no-sync` variant.
 
 The peers of one cluster size start once and are warmed up, Kafka until its JIT compilers are nearly idle. Only one is under load at a time.
 Latency counts from a record's intended send time. A case that loses or fails a record is a failure, and the exit code is then 1.
