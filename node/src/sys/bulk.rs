@@ -8,9 +8,6 @@ pub(crate) async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send 
     work.await
 }
 
-#[cfg(madsim)]
-pub(crate) fn start() {}
-
 #[cfg(not(madsim))]
 pub(crate) use real::{run, start};
 

@@ -21,6 +21,7 @@ pub(crate) fn kernel_host_name() -> String {
 }
 
 /// The threads of a runtime that serves connections. One core is left to the store's threads; more threads than cores would only wake each other.
+#[cfg(not(madsim))]
 pub(crate) fn worker_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1).max(1)
 }
