@@ -67,7 +67,9 @@ impl Oracle {
     /// A node's store has completed an operation, which may have created a log.
     pub(super) fn see_creation(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
         let Some(creation) = self.seen(node).creations.complete(ticket, is_ok) else { return };
-        let unlisted = creation.unlisted(&String::from_utf8_lossy(&disks[0].durable_content(FILE).unwrap_or_default()));
+        // While the file is being replaced, a power loss can leave either version.
+        let versions = [disks[0].synced_content(FILE), disks[0].content(FILE)];
+        let unlisted = versions.into_iter().find_map(|file| creation.unlisted(&String::from_utf8_lossy(&file.unwrap_or_default())));
         let describe = |dir| format!("{}: a new log was created, but an offline directory may hold one too [{dir}]", creation.folder);
         self.judge(node, unlisted.map(describe).map_or(Ok(()), Err));
     }
