@@ -12,12 +12,15 @@ use klamm_core::partition::{Partition, PartitionId, Role};
 use klamm_core::protocol::{Request, Response};
 use klamm_core::store::StoreFault;
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 /// The history of one process. Times are in ns.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     /// The states of each replica, with the time at which each began.
     replicas: SortedMap<PartitionId, Vec<(u64, State)>>,
+    /// The name of each of their topics, also after its deletion.
+    names: SortedMap<Uuid, Arc<str>>,
     applied: Offset,
     last_metadata_change: u64,
     is_disk_unwritable: bool,
@@ -89,6 +92,7 @@ impl Refusals {
     }
 
     fn observe(&mut self, now: u64, view: View<'_>, partition: &Partition) {
+        self.names.entry(partition.id.topic).or_insert_with(|| Arc::clone(&partition.topic));
         record(self.replicas.entry(partition.id).or_insert_with(|| vec![(0, State::default())]), now, State::of(view, partition));
     }
 
@@ -124,7 +128,10 @@ impl Refusals {
             self.observe(now, view, partition);
         }
         let is_unknown = matches!(code, ErrorCode::UNKNOWN_TOPIC_ID | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-        let states = topic.map(|topic| self.states_since(PartitionId { topic: topic.id, index }, exchange.arrived));
+        let states = topic.map(|topic| {
+            let ids = self.deleted_since(name, index, exchange.arrived).filter(|id| id.topic != topic.id);
+            ids.chain([PartitionId { topic: topic.id, index }]).flat_map(|id| self.states_since(id, exchange.arrived)).collect::<Vec<_>>()
+        });
         let has_cause = match &states {
             Some(states) if !is_unknown => self.has_cause(exchange, refusal, states),
             None if is_unknown => true,
@@ -137,6 +144,12 @@ impl Refusals {
         } else {
             Err(format!("node {node} refused a {api:?} with {code:?} without a cause [{name}-{index}: {states:?}]"))
         }
+    }
+
+    /// A request that names its topic may have been handled by the replica of a topic that was deleted while its response waited.
+    fn deleted_since(&self, name: &str, index: PartitionIndex, since: u64) -> impl Iterator<Item = PartitionId> {
+        let ids = self.names.iter().filter(move |(_, it)| ***it == *name).map(move |(topic, _)| PartitionId { topic: *topic, index });
+        ids.filter(move |id| self.replicas.get(id).and_then(|states| states.last()).is_some_and(|(began, _)| *began >= since))
     }
 
     fn states_since(&self, id: PartitionId, since: u64) -> Vec<State> {
