@@ -3,18 +3,21 @@
 use crate::store::commit::Committer;
 use crate::store::completions::Operation;
 use crate::store::format::deletion::{log_deletion, remove_folder};
+use crate::store::format::io::{sync_dir, sync_file};
 use crate::store::format::names::{deleted_name, stray_name};
 use crate::store::log::{FileOp, Log, LogTable};
+use crate::sys::fs::Open;
 use klamm_core::id::Offset;
 use klamm_core::store::StoreFault;
 use klamm_core::store::op::{Outcome, Stored};
+use std::io;
 use std::sync::Arc;
 
 /// Durably renames the log's folder and completes `op`. Then it removes the folder, unless it is only set `aside`.
 pub(crate) async fn delete(committer: &Arc<Committer>, table: &LogTable, log: &Arc<Log>, op: Operation, aside: bool) {
     committer.release(log).await;
     let hidden = if aside { unused_stray_name(log).await } else { deleted_name(&log.folder, log.id.0) };
-    let outcome = rename_folder(log, &hidden).await;
+    let outcome = rename_folder(log, &hidden, aside).await;
     table.end_deletion(log);
     log.cx.files.forget_log(log.id);
     log.state().delete();
@@ -35,10 +38,13 @@ async fn unused_stray_name(log: &Log) -> String {
     names.find(|name| !entries.iter().any(|entry| entry.name == *name)).expect("some number is free")
 }
 
-async fn rename_folder(log: &Log, hidden: &str) -> Outcome {
+async fn rename_folder(log: &Log, hidden: &str, aside: bool) -> Outcome {
     log.dir.check_online()?;
     if !log.state().has_folder() {
         return Err(StoreFault::Gone);
+    }
+    if aside {
+        sync_files(log).await.map_err(|error| log.dir.take_offline(format!("syncing {}: {error}", log.folder)))?;
     }
     log.dir.bounds.remove(&log.folder).await.map_err(|error| log.dir.bounds_failed(&error))?;
     let renamed = async {
@@ -48,6 +54,17 @@ async fn rename_folder(log: &Log, hidden: &str) -> Outcome {
     renamed.await.map_err(|error| log.dir.take_offline(format!("renaming {}: {error}", log.folder)))?;
     log.dir.forget_point(&log.folder);
     Ok(Stored::Done)
+}
+
+/// No recovery repairs a folder that is set aside, and the operator may bring it back. One that cannot be opened must not fail its directory.
+async fn sync_files(log: &Log) -> io::Result<()> {
+    let Ok(entries) = log.dir.fs.list(&log.folder).await else { return Ok(()) };
+    for entry in entries.iter().filter(|entry| !entry.is_dir) {
+        if let Ok(file) = log.dir.fs.open(&format!("{}/{}", log.folder, entry.name), Open::Existing).await {
+            sync_file(&file).await?;
+        }
+    }
+    sync_dir(&log.dir.fs, &log.folder).await
 }
 
 /// Removes the segments that end at or `below` that offset. Their files are deleted concurrently with later writes, and then `op` completes.

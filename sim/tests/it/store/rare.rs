@@ -267,3 +267,13 @@ fn a_cleaning_makes_way_for_a_cut() {
     let found = cleaning_overtaken_by(StoreOp::Truncate { log: LOG, to: Offset(50) });
     assert_eq!(shape(&found), (0, 50, vec![0, 20, 40]));
 }
+
+#[test]
+fn a_log_that_is_set_aside_is_durable() {
+    let mut scene = Scene::new();
+    scene.done(append(60));
+    scene.done(StoreOp::Delete { log: LOG, aside: true });
+    let paths: Vec<String> = scene.disk.files().into_iter().map(|(path, _)| path).filter(|path| path.contains("-stray/")).collect();
+    assert_eq!(paths.iter().filter(|path| path.contains(".log")).count(), 3, "{paths:?}");
+    paths.iter().for_each(|path| assert!(scene.disk.durable_content(path).is_some(), "{path}"));
+}
