@@ -607,6 +607,8 @@ mutants! {
     AcksOneNeedsMinIsr = "acks-one-needs-min-isr",
     /// A search by time that ends with a leader change or a timeout is reported as a disk error.
     SearchBlamesDisk = "search-blames-disk",
+    /// After a power loss, recovery reports a batch with an unwritten sector as corruption.
+    LostSectorTakenForCorruption = "lost-sector-taken-for-corruption",
 }
 
 #[cfg(feature = "sim")]

@@ -168,7 +168,7 @@ fn profile_of(mutant: Mutation) -> Profile {
     match mutant {
         M::TornTailKept | M::FsyncErrorIgnored | M::RenameNoDirsync | M::RenameNoSync | M::DiscardUnremembered => Profile::Disks,
         M::JournalNotSynced | M::JournalNotReplayed | M::JournalCheckpointEarly | M::TornTakenForCorruption => Profile::Disks,
-        M::PageCacheTrusted | M::TornTimeIndexTrusted => Profile::Disks,
+        M::PageCacheTrusted | M::TornTimeIndexTrusted | M::LostSectorTakenForCorruption => Profile::Disks,
         M::JournalOutlivesTruncation | M::TimeIndexStale | M::OldVoterRefuses | M::SnapshotOvertakesEpochs => Profile::Elections,
         M::EpochsTakenForSaved => Profile::FullDisks,
         M::OfflineLogCounts => Profile::Returns,
@@ -225,7 +225,7 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => 1,
         M::RenameNoSync | M::DiscardUnremembered | M::VoidForgotten => 1,
         M::TombstoneEarly | M::SwapUnsure | M::GapsNotedLate | M::CleanedShown | M::SpanUnbounded => 1,
-        M::SpoiltProducersNone | M::PageCacheTrusted | M::TornTimeIndexTrusted => 1,
+        M::SpoiltProducersNone | M::PageCacheTrusted | M::TornTimeIndexTrusted | M::LostSectorTakenForCorruption => 1,
         M::JournalNotSynced | M::JournalNotReplayed | M::JournalCheckpointEarly | M::JournalReplaysCompacted => 1,
         M::TailsGrow | M::ProducersForgotten | M::SegmentsStay | M::LaggardsStay | M::StartForgotten => 1,
         M::SettingsOutlive | M::EmptiedExpires | M::LivingDeleted | M::LookupTakenForNone => 1,

@@ -5,6 +5,7 @@
 use bytes::{Buf as _, Bytes};
 use klamm_core::collections::SortedSet;
 use klamm_core::id::Offset;
+use klamm_core::mutant;
 use klamm_core::wire::batch::{Batch, BatchHeader, CRC_FROM, HEADER_BYTES};
 
 const SECTOR: usize = 512;
@@ -16,12 +17,16 @@ pub(super) fn is_corrupt(tail: &Bytes, position: u64, next: Offset) -> bool {
     if tail.len() < HEADER_BYTES {
         return false;
     }
+    let to_boundary = SECTOR - (position % SECTOR as u64) as usize;
+    let (base, zeros) = (Offset((&tail[..]).get_i64()), tail.iter().take(SECTOR).take_while(|byte| **byte == 0).count());
+    // The checksum can still match, if the lost sector held only fields before it.
+    if zeros >= to_boundary && base != next {
+        return false;
+    }
     if matches_checksum(tail) {
         return true;
     }
-    let to_boundary = SECTOR - (position % SECTOR as u64) as usize;
-    let (base, zeros) = (Offset((&tail[..]).get_i64()), tail.iter().take(PREFIX_BYTES).take_while(|byte| **byte == 0).count());
-    if zeros == PREFIX_BYTES || (zeros >= to_boundary && base != next) {
+    if zeros >= PREFIX_BYTES {
         return false;
     }
     let end = match BatchHeader::read(tail) {
@@ -31,7 +36,7 @@ pub(super) fn is_corrupt(tail: &Bytes, position: u64, next: Offset) -> bool {
         }
     };
     let is_lost = |sector: usize| tail[sector..].iter().take(SECTOR).all(|byte| *byte == 0);
-    end.is_some_and(|end| !(to_boundary..end).step_by(SECTOR).any(is_lost))
+    end.is_some_and(|end| !(to_boundary..end).step_by(SECTOR).any(is_lost) || mutant!(LostSectorTakenForCorruption))
 }
 
 /// Whether the records are intact, so that a field before the checksum must be wrong. One byte of the length may be.
@@ -86,10 +91,15 @@ mod tests {
     fn a_short_file_or_a_sector_of_zeros_is_a_torn_write() {
         let (whole, size) = batches(2);
         assert!((0..size).all(|kept| !judge(&whole[..kept])));
-        for sector in (0..POSITION + size - 1).step_by(SECTOR) {
-            let mut bytes = whole.clone();
-            bytes[sector.saturating_sub(POSITION)..sector + SECTOR - POSITION].fill(0);
-            assert!(!judge(&bytes) && !judge(&bytes[..size]), "the sector at byte {sector}");
+        for position in 0..SECTOR {
+            for sector in (0..position + size - 1).step_by(SECTOR) {
+                let mut bytes = whole.clone();
+                bytes[sector.saturating_sub(position)..sector + SECTOR - position].fill(0);
+                for kept in [size, 2 * size].into_iter().filter(|_| bytes[..size] != whole[..size]) {
+                    let tail = Bytes::copy_from_slice(&bytes[..kept]);
+                    assert!(!is_corrupt(&tail, position as u64, NEXT), "the sector at byte {sector}, of a batch at byte {position}");
+                }
+            }
         }
     }
 }

@@ -1,7 +1,8 @@
 //! One file's bytes: what is durable, what the running process sees, and the writes between the two.
 
+use super::sectors;
 use crate::random::Random as _;
-use klamm_core::rng::Rng;
+use klamm_core::rng::{self, Rng};
 use rand::seq::SliceRandom as _;
 use std::ops::Range;
 use std::sync::Arc;
@@ -156,13 +157,36 @@ impl Inode {
 
     /// Leaves what is durable and any part of what is not, as `chance` has it.
     pub(super) fn crash(&mut self, chance: impl FnOnce() -> Rng) -> Lost {
+        let changes: Vec<Change> = self.unsynced.drain(..).map(|(_, change)| change).collect();
         let mut lost = Lost::default();
-        if self.unsynced.is_empty() {
-            self.seen.clone_from(&self.durable);
-            return lost;
+        if !changes.is_empty() {
+            let rng = &mut chance();
+            let by_sector = &mut rng::stream(rng.clone().random(), "sectors");
+            lost = if by_sector.random_ratio(1, 3) {
+                self.keep_some_sectors(&changes, by_sector)
+            } else {
+                self.keep_some_writes(changes, rng)
+            };
         }
-        let rng = &mut chance();
-        let mut changes: Vec<Change> = self.unsynced.drain(..).map(|(_, change)| change).collect();
+        self.seen.clone_from(&self.durable);
+        lost
+    }
+
+    /// The changes up to the last one of the file's length are kept whole.
+    fn keep_some_sectors(&mut self, changes: &[Change], rng: &mut Rng) -> Lost {
+        let begun = &changes[..rng.random_range(1..=changes.len())];
+        let (whole, rest) = begun.split_at(begun.iter().rposition(|change| matches!(change, Change::SetLen(_))).map_or(0, |last| last + 1));
+        whole.iter().for_each(|change| apply(&mut self.durable, change));
+        let writes = rest.iter().filter_map(|change| match change {
+            Change::Write { at, bytes } => Some((*at as usize, &bytes[..])),
+            Change::SetLen(_) => None,
+        });
+        let torn = sectors::write_some(&mut self.durable, &writes.collect::<Vec<_>>(), rng);
+        Lost { writes: (changes.len() - begun.len()) as u64, torn }
+    }
+
+    fn keep_some_writes(&mut self, mut changes: Vec<Change>, rng: &mut Rng) -> Lost {
+        let mut lost = Lost::default();
         // A quarter of the crashes keep the order, as a disk without a cache would.
         if rng.random_ratio(3, 4) {
             changes.shuffle(rng);
@@ -181,7 +205,6 @@ impl Inode {
             bytes.truncate(kept);
         }
         last.iter().for_each(|change| apply(&mut self.durable, change));
-        self.seen = self.durable.clone();
         lost
     }
 

@@ -1,15 +1,16 @@
 //! The faulty disk: an `Fs` that forgets what was not synced, tears and reorders what was being written, fails, fills up and is slow.
 //!
 //! A write is readable when its future ends, and durable when a sync that began later has ended. A name is durable when its folder was synced.
-//! What a crash leaves is drawn from the disk's own stream: of each file any subset of the unsynced writes, in any order, the last of them torn at a
-//! sector; of each folder any prefix of the unsynced changes of its names. After a failed sync the bytes it covered stay readable but never become
-//! durable, as Linux does it: who syncs again and believes it loses them.
+//! What a crash leaves is drawn from the disk's own stream. Of each file it is any subset of the unsynced writes, in any order, the last of them torn
+//! at a sector; or any subset of their sectors. Of each folder it is any prefix of the unsynced changes of its names. After a failed sync the bytes it
+//! covered stay readable but never become durable, as in Linux: a caller that trusts a second sync loses them.
 //!
 //! Never knows what a log is.
 
 mod descriptors;
 mod fs;
 mod inode;
+mod sectors;
 mod stall;
 pub(crate) mod watch;
 
