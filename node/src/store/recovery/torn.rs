@@ -19,8 +19,8 @@ pub(super) fn is_corrupt(tail: &Bytes, position: u64, next: Offset) -> bool {
     }
     let to_boundary = SECTOR - (position % SECTOR as u64) as usize;
     let (base, zeros) = (Offset((&tail[..]).get_i64()), tail.iter().take(SECTOR).take_while(|byte| **byte == 0).count());
-    // The checksum can still match, if the lost sector held only fields before it.
-    if zeros >= to_boundary && base != next {
+    // The checksum can still match, if the lost sector held only fields before it. The leading zeros of an offset are no sign of a loss.
+    if zeros >= to_boundary && next.0.to_be_bytes().iter().take(to_boundary).any(|byte| *byte != 0) {
         return false;
     }
     if matches_checksum(tail) {
@@ -77,6 +77,19 @@ mod tests {
             let mut bytes = whole[..kept].to_vec();
             bytes[at] ^= 0x84;
             assert!(judge(&bytes), "byte {at} of {kept}");
+        }
+    }
+
+    #[test]
+    fn a_flipped_header_is_corruption_wherever_a_sector_ends_in_it() {
+        let (whole, _) = batches(2);
+        // With the second offset, the batch follows a gap.
+        for (next, to_boundary) in [NEXT, NEXT.plus(-5)].into_iter().flat_map(|next| (1..=CRC_FROM).map(move |len| (next, len))) {
+            for at in 0..HEADER_BYTES {
+                let mut bytes = whole.clone();
+                bytes[at] ^= 0x84;
+                assert!(is_corrupt(&bytes.into(), (SECTOR - to_boundary) as u64, next), "byte {at}, {to_boundary} in the first sector");
+            }
         }
     }
 
