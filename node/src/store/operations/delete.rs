@@ -12,6 +12,7 @@ use klamm_core::store::StoreFault;
 use klamm_core::store::op::{Outcome, Stored};
 use std::io;
 use std::sync::Arc;
+use tracing::warn;
 
 /// Durably renames the log's folder and completes `op`. Then it removes the folder, unless it is only set `aside`.
 pub(crate) async fn delete(committer: &Arc<Committer>, table: &LogTable, log: &Arc<Log>, op: Operation, aside: bool) {
@@ -58,9 +59,10 @@ async fn rename_folder(log: &Log, hidden: &str, aside: bool) -> Outcome {
 
 /// No recovery repairs a folder that is set aside, and the operator may bring it back. One that cannot be opened must not fail its directory.
 async fn sync_files(log: &Log) -> io::Result<()> {
-    let Ok(entries) = log.dir.fs.list(&log.folder).await else { return Ok(()) };
+    let skip = |error: &io::Error| warn!("{}: setting it aside without syncing all its files: {error}", log.folder);
+    let Ok(entries) = log.dir.fs.list(&log.folder).await.inspect_err(skip) else { return Ok(()) };
     for entry in entries.iter().filter(|entry| !entry.is_dir) {
-        if let Ok(file) = log.dir.fs.open(&format!("{}/{}", log.folder, entry.name), Open::Existing).await {
+        if let Ok(file) = log.dir.fs.open(&format!("{}/{}", log.folder, entry.name), Open::Existing).await.inspect_err(skip) {
             sync_file(&file).await?;
         }
     }
