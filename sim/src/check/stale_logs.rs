@@ -68,7 +68,7 @@ impl Oracle {
     pub(super) fn see_creation(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
         let Some(creation) = self.seen(node).creations.complete(ticket, is_ok) else { return };
         // While the file is being replaced, a power loss can leave either version.
-        let versions = [disks[0].synced_content(FILE), disks[0].content(FILE)];
+        let versions = disks[0].synced_versions(FILE);
         let unlisted = versions.into_iter().find_map(|file| creation.unlisted(&String::from_utf8_lossy(&file.unwrap_or_default())));
         let describe = |dir| format!("{}: a new log was created, but an offline directory may hold one too [{dir}]", creation.folder);
         self.judge(node, unlisted.map(describe).map_or(Ok(()), Err));

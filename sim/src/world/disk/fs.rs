@@ -189,6 +189,12 @@ impl Disk {
         Some(Bytes::copy_from_slice(state.inodes[ino].synced_bytes()))
     }
 
+    /// The synced bytes of the file that has this name, and of the one that a power loss can put back in its place.
+    pub(crate) fn synced_versions(&self, path: &str) -> [Option<Bytes>; 2] {
+        let state = self.lock_state();
+        [&state.names, &state.durable].map(|names| Some(Bytes::copy_from_slice(state.inodes[(*names.get(path)?)?].synced_bytes())))
+    }
+
     /// The files of a folder with their bytes, as the running process sees them.
     #[must_use]
     pub fn contents(&self, folder: &str) -> Vec<(String, Bytes)> {

@@ -181,7 +181,14 @@ impl Inode {
             Change::Write { at, bytes } => Some((*at as usize, &bytes[..])),
             Change::SetLen(_) => None,
         });
-        let torn = sectors::write_some(&mut self.durable, &writes.collect::<Vec<_>>(), rng);
+        let old_len = self.durable.len();
+        let mut torn = sectors::write_some(&mut self.durable, &writes.collect::<Vec<_>>(), rng);
+        // The length follows the writeback in steps.
+        let len = rng.random_range(old_len..=self.durable.len()).next_multiple_of(SECTOR);
+        if len < self.durable.len() && rng.random_ratio(1, 4) {
+            self.durable.truncate(len);
+            torn = torn.max(1);
+        }
         Lost { writes: (changes.len() - begun.len()) as u64, torn }
     }
 

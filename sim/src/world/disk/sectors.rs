@@ -1,4 +1,4 @@
-//! A power loss during writeback or direct I/O: the sectors of a write reach the disk in any order, and the file's length independently of them.
+//! A power loss during writeback: the sectors of a write reach the disk in any order.
 //!
 //! An unwritten sector keeps its old content. That is zeros where the file has grown, whether or not its blocks were allocated in advance.
 
