@@ -57,12 +57,10 @@ fn corrupt_recent(disk: &Disk, except: &[Corruption], mut below: impl FnMut(&str
     logs.filter_map(corrupt).collect()
 }
 
-/// Whether the bytes that a batch has in some sector are what a power loss would leave of an unwritten one. No system could tell the two apart.
+/// Whether a sector that begins inside the batch is all zeros, as a power loss leaves an unwritten one. No system could tell the two apart.
 fn could_be_torn(segment: &[u8], position: usize, header: &BatchHeader) -> bool {
-    let boundary = (position + 1).next_multiple_of(SECTOR);
-    let is_zero = |from: usize, len| segment[from..].iter().take(len).all(|byte| *byte == 0);
-    is_zero(position, boundary - position)
-        || (boundary..position + header.bytes as usize).step_by(SECTOR).any(|sector| is_zero(sector, SECTOR))
+    let mut sectors = ((position + 1).next_multiple_of(SECTOR)..position + header.bytes as usize).step_by(SECTOR);
+    sectors.any(|sector| segment[sector..].iter().take(SECTOR).all(|byte| *byte == 0))
 }
 
 fn corrupt_one(disk: &Disk, logs: &[Vec<(String, u64)>], pick: u64, misreads: u32) -> Option<Corruption> {
