@@ -184,9 +184,8 @@ impl Disk {
 
     /// A file's bytes as of its last sync.
     pub(crate) fn synced_content(&self, path: &str) -> Option<Bytes> {
-        let state = self.lock_state();
-        let ino = (*state.durable.get(path)?)?;
-        Some(Bytes::copy_from_slice(state.inodes[ino].synced_bytes()))
+        let [_, durable] = self.synced_versions(path);
+        durable
     }
 
     /// The synced bytes of the file that has this name, and of the one that a power loss can put back in its place.

@@ -161,6 +161,7 @@ impl Inode {
         let mut lost = Lost::default();
         if !changes.is_empty() {
             let rng = &mut chance();
+            // A separate stream, so that this choice does not shift the draws of `keep_some_writes`.
             let by_sector = &mut rng::stream(rng.clone().random(), "sectors");
             lost = if by_sector.random_ratio(1, 3) {
                 self.keep_some_sectors(&changes, by_sector)
@@ -172,7 +173,7 @@ impl Inode {
         lost
     }
 
-    /// The changes up to the last one of the file's length are kept whole.
+    /// Keeps a prefix of the changes: whole up to its last `SetLen`, and after that only some sectors of each write.
     fn keep_some_sectors(&mut self, changes: &[Change], rng: &mut Rng) -> Lost {
         let begun = &changes[..rng.random_range(1..=changes.len())];
         let (whole, rest) = begun.split_at(begun.iter().rposition(|change| matches!(change, Change::SetLen(_))).map_or(0, |last| last + 1));

@@ -4,23 +4,23 @@
 
 use super::SECTOR;
 use crate::random::Random as _;
-use klamm_core::collections::SortedMap;
+use klamm_core::collections::SortedSet;
 use klamm_core::rng::Rng;
 
 /// Applies `writes`, each a position and its bytes, to some sectors of `file`. A sector is written whole, so it has a prefix of the writes to it.
 /// Returns how many writes are incomplete.
 pub(super) fn write_some(file: &mut Vec<u8>, writes: &[(usize, &[u8])], rng: &mut Rng) -> u64 {
     let one_in = [2, 4, 16][rng.random_range(0..3)];
-    let mut is_stale: SortedMap<usize, bool> = SortedMap::new();
+    let mut unwritten = SortedSet::new();
     let mut torn = 0;
     for &(at, bytes) in writes {
         let (end, mut is_torn) = (at + bytes.len(), false);
         file.resize(file.len().max(end), 0);
         for sector in at / SECTOR..end.div_ceil(SECTOR) {
-            let is_stale = is_stale.entry(sector).or_insert(false);
-            *is_stale = *is_stale || rng.random_ratio(1, one_in);
-            is_torn |= *is_stale;
-            if !*is_stale {
+            if unwritten.contains(&sector) || rng.random_ratio(1, one_in) {
+                unwritten.insert(sector);
+                is_torn = true;
+            } else {
                 let (from, until) = (at.max(sector * SECTOR), end.min((sector + 1) * SECTOR));
                 file[from..until].copy_from_slice(&bytes[from - at..until - at]);
             }
@@ -33,7 +33,6 @@ pub(super) fn write_some(file: &mut Vec<u8>, writes: &[(usize, &[u8])], rng: &mu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::collections::SortedSet;
 
     #[test]
     fn each_sector_has_a_prefix_of_its_writes_whatever_the_others_have() {
