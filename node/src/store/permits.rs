@@ -16,7 +16,7 @@ pub(crate) enum Activity {
     Read,
     /// Syncs one file.
     Sync,
-    /// Truncates or recovers a log.
+    /// Truncates or recovers a log, or syncs all its files to set it aside.
     Recover,
     /// Reads records into the page cache for a connection. It takes a blocking thread, of which syncs need some.
     Warm,

@@ -6,6 +6,7 @@ use crate::store::format::deletion::{log_deletion, remove_folder};
 use crate::store::format::io::{sync_dir, sync_file};
 use crate::store::format::names::{deleted_name, stray_name};
 use crate::store::log::{FileOp, Log, LogTable};
+use crate::store::permits::Activity;
 use crate::sys::fs::Open;
 use klamm_core::id::Offset;
 use klamm_core::store::StoreFault;
@@ -59,6 +60,7 @@ async fn rename_folder(log: &Log, hidden: &str, aside: bool) -> Outcome {
 
 /// No recovery repairs a folder that is set aside, and the operator may bring it back. One that cannot be opened must not fail its directory.
 async fn sync_files(log: &Log) -> io::Result<()> {
+    let _permit = log.permits().acquire(Activity::Recover).await;
     let skip = |error: &io::Error| warn!("{}: setting it aside without syncing all its files: {error}", log.folder);
     let Ok(entries) = log.dir.fs.list(&log.folder).await.inspect_err(skip) else { return Ok(()) };
     for entry in entries.iter().filter(|entry| !entry.is_dir) {

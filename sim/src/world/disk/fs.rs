@@ -141,7 +141,9 @@ impl Disk {
     }
 
     /// The most files that the process has had open at once, and the last of them.
-    pub(crate) fn peak_descriptors(&self) -> (usize, String) {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn peak_descriptors(&self) -> (usize, String) {
         self.descriptors.peak()
     }
 

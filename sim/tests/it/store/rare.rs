@@ -277,3 +277,17 @@ fn a_log_that_is_set_aside_is_durable() {
     assert_eq!(paths.iter().filter(|path| path.contains(".log")).count(), 3, "{paths:?}");
     paths.iter().for_each(|path| assert!(scene.disk.durable_content(path).is_some(), "{path}"));
 }
+
+#[test]
+fn setting_many_logs_aside_keeps_few_files_open() {
+    let (mut scene, logs) = (Scene::new(), (1..=200).map(LogId));
+    for log in logs.clone() {
+        scene.done(StoreOp::Create { log, dir: DIR, name: format!("u-{log}"), topic: Uuid([3; 16]) });
+    }
+    logs.clone().for_each(|log| scene.store.submit(Ticket(log.0), StoreOp::Delete { log, aside: true }));
+    for _ in logs {
+        assert_eq!(scene.slow.block_on(scene.store.done()).1, Ok(Stored::Done));
+    }
+    let (peak, path) = scene.disk.peak_descriptors();
+    assert!(peak < 20, "{peak} files were open, the last of them {path}");
+}
