@@ -103,12 +103,14 @@ def check_cluster(klamm: Path, folder: Path, port: int, selectors: list[str], st
     cluster = stack.enter_context(Cluster(klamm, folder, port))
     start_nodes(cluster, folder, port)
     bootstrap = ("-b", cluster.bootstrap)
-    # The state behind the metrics that are otherwise absent: a group with lag and deleted records, and an open transaction.
+    # The state behind metrics that are otherwise absent: a group with lag and deleted records, one without commits, an open transaction.
     cluster.create("numbers", [(1, 2, 3)])
     cluster.create("strict", [(1, 2, 3)], {"min.insync.replicas": 3})
     produce(klamm, cluster.bootstrap, lines(0, 100))
     run(klamm, "consume", "numbers", "--group", "readers", "--from-beginning", "--count", "10", *bootstrap)
     run(klamm, "topic", "trim", "numbers", "--before", "20", *bootstrap)
+    uncommitted = ["kcat", "-b", cluster.bootstrap, "-X", "enable.auto.offset.store=false", "-X", "enable.auto.commit=false"]
+    stack.enter_context(background([*uncommitted, "-G", "uncommitted", "numbers"], folder / "uncommitted.log"))
     producer = stack.enter_context(background([klamm, "produce", "strict", "--transactional-id", "open", *bootstrap], folder / "open.log"))
     assert producer.stdin
     producer.stdin.write(b"uncommitted\n")

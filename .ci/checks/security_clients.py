@@ -1,8 +1,8 @@
 """Tests TLS, SASL and ACLs on one node with Java, librdkafka, franz-go and KafkaJS, `kafka-acls` and `kafka-configs`.
 
 The tools create the users and ACLs. Each client then produces and consumes with mutual TLS and with every SASL mechanism, is refused with
-bad credentials or without an ACL, and keeps a connection across re-authentications until its user is deleted. Raw requests check the
-exact error messages and the end of a session. Finally, the tools remove what they created.
+bad credentials or without an ACL, keeps a connection across re-authentications, and loses it when its user is deleted. Raw requests
+check the exact error messages and the end of a session. Finally, the tools remove what they created.
 """
 
 import contextlib
@@ -65,7 +65,6 @@ ERRORS = {
     "java": {
         "password": "SaslAuthenticationException: {}",
         "token": "SaslAuthenticationException: {}",
-        "deleted": "re-authentication failed",
         "certificate": f"SslAuthenticationException.*fatal alert: {ALERT}",
         "topic": "TopicAuthorizationException",
         "group": "GroupAuthorizationException",
@@ -73,7 +72,6 @@ ERRORS = {
     "librdkafka": {
         "password": "code=_AUTHENTICATION.*{}",
         "token": "code=_AUTHENTICATION.*{}",
-        "deleted": "code=_AUTHENTICATION.*{}",
         "certificate": f"alert {ALERT}",
         "topic": "code=TOPIC_AUTHORIZATION_FAILED",
         "group": "code=GROUP_AUTHORIZATION_FAILED",
@@ -81,7 +79,6 @@ ERRORS = {
     "franz": {
         "password": "SASL_AUTHENTICATION_FAILED.*{}",
         "token": "unexpected data in oauth response",
-        "deleted": "SASL_AUTHENTICATION_FAILED.*{}",
         "certificate": f"remote error: tls: (error )?{ALERT}",
         "topic": "TOPIC_AUTHORIZATION_FAILED",
         "group": "GROUP_AUTHORIZATION_FAILED",
@@ -90,7 +87,6 @@ ERRORS = {
         "password": "KafkaJSSASLAuthenticationError.*{}",
         # KafkaJS takes the error challenge for success, and sends its next request.
         "token": "ILLEGAL_SASL_STATE",
-        "deleted": "logged: .*{}",
         "certificate": f"alert {ALERT}",
         "topic": "TOPIC_AUTHORIZATION_FAILED",
         "group": "KafkaJSGroupCoordinatorNotFound",
@@ -174,6 +170,8 @@ class Node(SecureCluster):
 
     def __init__(self, binary: Path, folder: Path, port: int, credentials: Credentials, jwks_url: str) -> None:
         self.credentials, self.jwks_url = credentials, jwks_url
+        # Kafka serves a deleted user until its session expires.
+        self.ends_sessions = binary != security.KAFKA
         super().__init__(binary, folder, port, count=1)
 
     def configure(self, n: int, more: harness.Settings) -> None:
@@ -404,12 +402,14 @@ def check_session_expiry(node: Node) -> None:
 
 def check_refused_renewals(node: Node) -> None:
     temporary = TEMPORARY["raw"]
-    with node.open(ENCRYPTED, temporary) as established, node.open(EXPIRING, temporary) as deleted:
+    with node.open(ENCRYPTED, temporary) as established:
         node.delete_user(temporary)
         retry("deleting a user", lambda: require(node.login_error(UNENCRYPTED, temporary), "it is still accepted"), 5)
-        expect("an established session of a deleted user", topic_error(established), 0)
-        message = SCRAM_FAILED.format("re-authentication", temporary.mechanism)
-        expect_refused("re-authenticating a deleted user", deleted, temporary, message)
+        if node.ends_sessions:
+            expect_closed("an established session of a deleted user", established)
+    with node.open(EXPIRING, SCRAM_512) as connection:
+        message = SCRAM_FAILED.format("re-authentication", SCRAM_512.mechanism)
+        expect_refused("re-authenticating with a wrong password", connection, Login(SCRAM_512.mechanism, SCRAM_512.user, "wrong"), message)
     with node.open(EXPIRING, PLAIN) as connection:
         message = f"Cannot change principals during re-authentication from User.{PLAIN.user}: User.{NODE.user}"
         expect_refused("re-authenticating as another user", connection, NODE, message)
@@ -446,8 +446,9 @@ def client_cases(node: Node, client: str) -> dict[Case, str]:
         for listener in (UNENCRYPTED, ENCRYPTED):
             add(f"{login.mechanism}-{listener.name.lower()}", "round-trip", listener, login)
         add(f"{login.mechanism}-re-authentication", "hold", EXPIRING, login, seconds=PAST_SESSION_SECONDS)
-    deleted = error("deleted", SCRAM_FAILED.format("re-authentication", TEMPORARY[client].mechanism))
-    add("deleted-user", "hold", EXPIRING, TEMPORARY[client], deleted, seconds=PAST_SESSION_SECONDS)
+    # A client reports the disconnection, the failed login or a timeout. On klamm the session has no limit, so only the deletion ends it.
+    listener = ENCRYPTED if node.ends_sessions else EXPIRING
+    add("deleted-user", "hold", listener, TEMPORARY[client], "^(?!ok$)", seconds=PAST_SESSION_SECONDS)
     for name, login, message in credentials.bad_logins():
         add(name, "produce", ENCRYPTED, login, error("token" if login.mechanism == "OAUTHBEARER" else "password", message), topic=REFUSED)
     for name, identity in credentials.bad_certificates.items():
@@ -509,6 +510,8 @@ def check_clients(node: Node, jvm: Jvm, folder: Path) -> int:
         raise CheckError("\n".join((f"{len(failures)} cases", *failures)))
     for topic in (REFUSED, PRIVATE, DESCRIBE_ONLY):
         expect(f"records in {topic}", node.end_offset(topic), 0)
+    for client in CLIENTS:
+        expect(f"records of the deleted user of {client}", node.end_offset(f"{PREFIX}{client}-deleted-user"), 1)
     return sum(map(len, cases.values()))
 
 

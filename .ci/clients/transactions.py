@@ -241,7 +241,8 @@ def main() -> None:
     parser.prog = ".ci/clients/transactions"
     parser.add_argument("klamm", type=harness.binary, help="the binary to test, or .ci/kafka/node")
     args = parser.parse_args()
-    with harness.workspace() as folder, Cluster(args.klamm, folder, args.port, SETTINGS) as cluster:
+    settings = {**SETTINGS, "internal.topic.protection.enable": "false"}
+    with harness.workspace() as folder, Cluster(args.klamm, folder, args.port, settings) as cluster:
         cluster.start_brokers()
         check_tool(cluster)
         with ThreadPoolExecutor() as pool:

@@ -50,7 +50,10 @@ final class Layout {
         if (controllerPorts.containsKey(id)) {
             roles.add("controller");
             listeners.add(controller + "://localhost:" + controllerPorts.get(id));
+            // The tests rely on Kafka's defaults.
+            properties.put("default.replication.factor", "1");
         }
+        properties.put("min.insync.replicas", "1");
         secure(properties, config.controllerListenerName(), config.controllerSecurityProtocol(), controllerPorts.containsKey(id));
         int disks = brokerPorts.containsKey(id) ? config.numDisksPerBroker() : 1;
         properties.putAll(Map.of(

@@ -25,6 +25,9 @@ STRICTER = {
     "HS256 with a secret in the key set": "whoever can read the key set could issue tokens",
     "nested token": "not supported",
     "claims with a trailing comma": "not JSON",
+} | {
+    f"nothing expected, {claim}": "as in Kafka 4.4, a listener needs an expected issuer and audience"
+    for claim in ("aud (absent)", "aud null", "iss (absent)", 'iss "other"')
 }
 
 CLAIMS: dict[str, list[object]] = {

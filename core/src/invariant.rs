@@ -109,6 +109,16 @@ impl<K: Ord + Debug, V: PartialOrd + Debug> Rising<K, V> {
         Self { what, all: SortedMap::new() }
     }
 
+    /// The last value of `key`.
+    pub fn get(&self, key: &K) -> Option<&V> {
+        self.all.get(key)
+    }
+
+    /// `key` may begin again at any value.
+    pub fn forget(&mut self, key: &K) {
+        self.all.remove(key);
+    }
+
     /// It is at `value` now.
     ///
     /// # Errors
@@ -271,6 +281,8 @@ pub(crate) mod tests {
             directories: vec![Uuid::ZERO; 3],
             elr: ids(&[]),
             last_known_elr: ids(&[]),
+            unverified: ids(&[]),
+            forced_epoch: LeaderEpoch(-1),
         }
     }
 

@@ -9,7 +9,6 @@ pub mod broker;
 pub mod client;
 #[doc(hidden)]
 pub mod collections;
-mod compat;
 pub mod config;
 pub mod controller;
 pub mod coordinator;

@@ -2,10 +2,6 @@
 //!
 //! Both are thread-local (a simulation runs on one thread), and compile to nothing without the `sim` feature.
 
-#[cfg(feature = "sim")]
-pub use crate::compat::mutant::switch;
-pub use crate::compat::mutant::{Mutant, is_on};
-
 /// Marks a rare branch. The text is its name in the coverage table, unique in the code.
 #[macro_export]
 macro_rules! probe {
@@ -32,12 +28,10 @@ macro_rules! mutant {
     };
 }
 
-/// New mutants go last, so that released ones keep their values.
 macro_rules! mutants {
     ($($(#[$doc:meta])* $which:ident = $name:literal,)*) => {
         /// A guard that can be switched off, to check that simulation finds the resulting bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[non_exhaustive]
         pub enum Mutation { $($(#[$doc])* $which),* }
 
         impl Mutation {
@@ -151,6 +145,8 @@ mutants! {
     ProposalNamesNewest = "proposal-names-newest",
     /// A batch with a corrupt leader epoch, which no checksum covers, is read, copied and replicated (KAFKA-18723).
     RottenEpochTaken = "rotten-epoch-taken",
+    /// A fetch sends batches from disk without comparing their checksums.
+    CorruptBatchSent = "corrupt-batch-sent",
     /// A follower whose log starts beyond an unclean leader's log keeps fetching from its own end offset and diverges forever.
     DivergedForEver = "diverged-for-ever",
     /// acks=all is acknowledged once `min.insync.replicas` replicas have the records, instead of the whole ISR.
@@ -337,12 +333,18 @@ mutants! {
     SnapshotForgetsAcls = "snapshot-forgets-acls",
     /// A restarted node authorizes requests before it has caught up with the metadata log (KIP-801).
     ServeBeforeAcls = "serve-before-acls",
+    /// A node deletes data by its own file, although other nodes would keep it.
+    OwnRetentionApplies = "own-retention-applies",
+    /// A node admits clients by its own file, even without an authorizer in a cluster that has ACLs.
+    OwnAuthorizerApplies = "own-authorizer-applies",
     /// The controller authorizes a forwarded request as the broker that forwarded it (KIP-590).
     ForwardAsBroker = "forward-as-broker",
     /// A SCRAM proof is accepted without being compared with the current credential.
     ProofUnchecked = "proof-unchecked",
     /// A session is served after it has expired (KIP-368).
     SessionNeverExpires = "session-never-expires",
+    /// A session is served after its user was deleted, or has got a new password.
+    DeletedUserStays = "deleted-user-stays",
     /// A client that ignores its throttle time is served at once (KIP-219).
     ThrottleNotEnforced = "throttle-not-enforced",
     /// A request's memory is charged when its length is announced, and a sender that trickles it has no deadline.
@@ -375,6 +377,16 @@ mutants! {
     StaleHeartbeatAccepted = "stale-heartbeat-accepted",
     /// A fetch without data returns after half of its `max_wait_ms`.
     FetchWaitHalved = "fetch-wait-halved",
+    /// Things expire by the node's own clock.
+    ExpiryByOwnClock = "expiry-by-own-clock",
+    /// Things are stamped with the node's own clock.
+    StampsByOwnClock = "stamps-by-own-clock",
+    /// The only node of a cluster follows a jump of its clock at once.
+    LoneJumpBelieved = "lone-jump-believed",
+    /// The metadata log is stamped with a clock that is in doubt, so the next start trusts it.
+    RestartTrustsJump = "restart-trusts-jump",
+    /// Retention goes by record timestamps alone, however recently the records were appended.
+    RetentionIgnoresAppend = "retention-ignores-append",
     /// Producer state expires after half of `producer.id.expiration.ms`.
     ProducerExpiryEarly = "producer-expiry-early",
     /// A lagging follower stays in the ISR for four times `replica.lag.time.max.ms`.
@@ -605,10 +617,24 @@ mutants! {
     LostProducersIgnored = "lost-producers-ignored",
     /// A write with acks=1 is refused while the ISR is below `min.insync.replicas`.
     AcksOneNeedsMinIsr = "acks-one-needs-min-isr",
+    /// A broker shuts down without waiting until its followers have the records that it acknowledged with acks=1.
+    ShutdownWithoutHandover = "shutdown-without-handover",
+    /// A preferred election or a reassignment replaces a leader without a handover.
+    ElectionWithoutHandover = "election-without-handover",
+    /// During a handover, a leader still acknowledges records that only it has.
+    HandoverAcksAlone = "handover-acks-alone",
+    /// With `min.insync.replicas` unset, a new topic with three replicas needs only one.
+    DefaultMinIsrOne = "default-min-isr-one",
+    /// A share group starts at the end of a partition that was added to its topic (apache/kafka#22714).
+    ShareSkipsNewPartition = "share-skips-new-partition",
     /// A search by time that ends with a leader change or a timeout is reported as a disk error.
     SearchBlamesDisk = "search-blames-disk",
     /// After a power loss, recovery reports a batch with an unwritten sector as corruption.
     LostSectorTakenForCorruption = "lost-sector-taken-for-corruption",
+    /// A broker that starts without a clean shutdown is elected from the ELR without comparing logs, although its disk may be an old copy.
+    OldCopyElected = "old-copy-elected",
+    /// Voters with empty logs count like any other, so a majority of them founds a new cluster.
+    EmptyVotersElect = "empty-voters-elect",
 }
 
 #[cfg(feature = "sim")]

@@ -8,6 +8,7 @@
 //!   flight does not delay appends: `accepted ≥ written ≥ synced`.
 //! - `Truncate`, `Restart` and `Discard` are barriers for writes. Reads (`Locate`, `Load`, `FindTime`) may overtake writes, and see at
 //!   least what was complete when they were issued.
+//! - `Locate` and `Load` return only batches whose checksums match. A region ends before a corrupt batch, and a read that begins there fails.
 //! - After an append fails, every later append to that log fails with the same fault, until `Reopen`.
 //! - Compaction leaves offset gaps, through `Clean` or through an `Append` of batches with gaps. In any other log, a gap is corruption.
 //! - `Clean` runs concurrently with other operations; truncating, discarding or closing the log aborts it. Each step atomically replaces
@@ -16,10 +17,9 @@
 
 pub mod op;
 
-pub use crate::compat::store::{StoreOp, Stored};
 use crate::id::{LeaderEpoch, Offset};
 pub use crate::log::store_op::{Cleaned, StoreFault};
-pub use crate::region::Region;
+pub use crate::region::{Checksum, Region};
 use crate::time::Timestamp;
 
 /// Whole batches of one segment.

@@ -40,7 +40,7 @@ impl Timestamp {
 pub struct Now {
     /// For time-outs and delays.
     pub at: Instant,
-    /// For record times and retention only.
+    /// For record times and retention only. A driver passes its own clock, and a broker passes the cluster's time to its components.
     pub wall: Timestamp,
 }
 

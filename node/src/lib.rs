@@ -9,7 +9,6 @@ mod bootstrap;
 #[doc(hidden)]
 pub mod cli;
 pub mod client;
-mod compat;
 pub mod config;
 #[cfg(feature = "http")]
 mod monitoring;

@@ -8,7 +8,6 @@ pub mod check;
 #[doc(hidden)]
 pub mod cli;
 pub mod cluster;
-mod compat;
 pub mod model;
 pub mod plan;
 mod random;

@@ -48,7 +48,7 @@ pub(crate) fn election(election: &Election) -> String {
 pub(crate) fn halt(halt: &Halt) -> &str {
     match halt {
         Halt::Stopped => "shutdown was requested",
-        Halt::Unregistered { why } | Halt::DirsOffline { why } | Halt::Metadata { why } => why,
+        Halt::Unregistered { why } | Halt::Misconfigured { why } | Halt::DirsOffline { why } | Halt::Metadata { why } => why,
     }
 }
 

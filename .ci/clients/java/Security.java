@@ -76,7 +76,8 @@ public class Security {
         boolean hold = c.action.equals("hold");
         var config = config(c);
         config.put("max.block.ms", TIMEOUT.toMillis());
-        if (hold) config.putAll(Map.of("enable.idempotence", false, "retries", 0));
+        // A producer that cannot log in again keeps its record until the delivery timeout.
+        if (hold) config.putAll(Map.of("enable.idempotence", false, "retries", 0, "request.timeout.ms", 15000, "delivery.timeout.ms", 20000));
         var producer = new KafkaProducer<>(config, new StringSerializer(), new StringSerializer());
         try {
             var record = new ProducerRecord<String, String>(c.topic, c.name);
@@ -86,10 +87,6 @@ public class Security {
             producer.send(record).get();
             if (metric(producer, "connection-close-total") > 0) throw new IllegalStateException("a connection was closed");
             if (metric(producer, "successful-reauthentication-total") == 0) throw new IllegalStateException("no re-authentication");
-        } catch (Exception e) {
-            // The producer reports a failed re-authentication only as a disconnection.
-            if (hold && metric(producer, "failed-reauthentication-total") > 0) throw new IllegalStateException("re-authentication failed", e);
-            throw e;
         } finally {
             producer.close(Duration.ZERO);
         }

@@ -11,7 +11,6 @@ use crate::store::op::StoreOp;
 
 /// An action that the driver performs for the broker.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Effect {
     /// Sends a response. The responses of a connection are emitted in request order.
     Reply {

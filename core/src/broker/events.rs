@@ -100,10 +100,18 @@ impl Broker {
         }
     }
 
+    /// Gives the coordinators the expiration times that the nodes agree on.
+    fn refresh_expirations(&mut self) {
+        let (cx, image) = (&self.cx, self.metadata.image());
+        self.groups.set_offsets_retention(cx.property(image, "offsets.retention.minutes"));
+        self.transactions.set_id_expiration(cx.property(image, "transactional.id.expiration.ms"));
+    }
+
     fn on_metadata_event(&mut self, event: MetadataEvent) {
         let is_broker_config = |change: &Change| matches!(change, Change::Configured { resource } if resource.kind == ResourceKind::Broker);
         if !matches!(&event, MetadataEvent::Committed { changes, .. } if !changes.iter().any(is_broker_config)) {
             self.refresh_limits();
+            self.refresh_expirations();
         }
         let Self { cx, replicas, metadata, api, .. } = self;
         match event {
@@ -114,7 +122,7 @@ impl Broker {
                 // A node without the broker role never reaches `LifecycleEvent::Serving`.
                 if !cx.quorum_config().roles.broker {
                     self.maintenance.start_scrubber(cx);
-                    replicas.start_measuring_space(cx);
+                    replicas.start_without_broker(cx, metadata.image());
                 }
             }
             MetadataEvent::Committed { changes, proposals, mut creating } => {
@@ -125,6 +133,7 @@ impl Broker {
                 }
                 self.groups.on_metadata_changed(&changes);
                 self.tiering.on_metadata_changed(&changes);
+                self.lifecycle.note_handover_requests(cx, metadata.image(), &changes);
                 self.lifecycle.on_metadata_changed(cx, metadata, replicas);
                 api.delete_records.wake();
                 api.share.on_metadata_changed();
@@ -141,6 +150,8 @@ impl Broker {
                 }
             }
         }
+        // Last, so that the response to a change of credentials precedes the end of their sessions.
+        self.api.authentication.on_metadata_changed(&mut self.cx, self.metadata.image().security(), &self.api.connections);
     }
 
     fn on_controller_event(&mut self, event: ControllerEvent) {
@@ -212,6 +223,9 @@ impl Broker {
                 }
                 if let Some(until) = api.admission.on_completed(cx, &self.metadata, token, Some(&mut body)) {
                     api.connections.throttle(cx, token.conn, until);
+                }
+                if matches!(body, Response::AlterUserScramCredentials(_)) {
+                    api.authentication.on_credentials_altered(cx, token.conn);
                 }
                 // A node that is about to become the active controller forwards to itself.
                 api.forwarder.wrap(token, &mut body);

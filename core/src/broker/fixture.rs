@@ -196,7 +196,10 @@ impl Fixture {
 
     /// Advances the clock. No timer fires.
     pub(crate) fn advance_ms(&mut self, ms: u64) {
-        self.cx.set_clock(Now { at: self.cx.now().after(Duration::from_millis(ms)), wall: Timestamp(self.cx.wall().0 + ms.cast_signed()) });
+        self.cx.set_clock(Now {
+            at: self.cx.now().after(Duration::from_millis(ms)),
+            wall: Timestamp(self.cx.own_clock().wall.0 + ms.cast_signed()),
+        });
     }
 
     /// Lets time pass until the outstanding writes count as stalled.

@@ -16,7 +16,6 @@ use std::net::SocketAddr;
 
 /// An event that the driver passes to the broker.
 #[derive(Clone, Debug, Hash)]
-#[non_exhaustive]
 pub enum Input {
     /// The instant returned by `deadline()` has been reached. Spurious ticks are allowed.
     Tick,
@@ -118,7 +117,7 @@ pub fn batches_of(body: &Request) -> Vec<Result<Batch, BadBatch>> {
     if let Request::Produce(body) = body { produced_batches(body) } else { Vec::new() }
 }
 
-pub(crate) fn produced_batches(produce: &ProduceRequest) -> Vec<Result<Batch, BadBatch>> {
+fn produced_batches(produce: &ProduceRequest) -> Vec<Result<Batch, BadBatch>> {
     let checked = |records: &Option<Records>| match records.as_ref().and_then(Records::bytes) {
         Some(bytes) if !bytes.is_empty() => Batch::produced(&bytes).and_then(structure::checked),
         // KIP-98: a produce request holds exactly one batch for each partition.
@@ -137,7 +136,7 @@ pub fn fetched_of(body: &Response) -> Fetched {
     if let Response::Fetch(body) = body { fetched_batches(body) } else { Vec::new() }
 }
 
-pub(crate) fn fetched_batches(fetch: &FetchResponse) -> Fetched {
+fn fetched_batches(fetch: &FetchResponse) -> Fetched {
     let checked = |records: &Option<Records>| match records {
         Some(records) => Batch::all(&records.bytes().expect("a received response is in memory")),
         None => Ok(Vec::new()),

@@ -50,6 +50,7 @@ impl Broker {
         has_run |= self.drain(|broker| broker.metadata.step_quorum(&mut broker.cx, &mut broker.replicas));
         self.metadata.fetch_if_idle(&mut self.cx, &self.replicas);
         has_run |= self.drain(Self::run_local_call);
+        has_run |= self.lifecycle.stop_without_authorizer(&mut self.cx, &mut self.metadata, &mut self.replicas);
         has_run |=
             self.drain(|Self { cx, metadata, replicas, api, .. }| api.fetch.resume_next(cx, metadata, replicas, &api.admission.throttling));
         self.api.log_gate.release(&self.cx, self.metadata.image(), &self.replicas, &mut self.api.connections);

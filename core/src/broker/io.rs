@@ -2,7 +2,6 @@
 
 use crate::wire::batch::{BadBatch, Batch};
 
-pub use crate::compat::broker::{Effect, Input, batches_of, fetched_of, is_for_controller};
 pub use crate::net::{Lane, Peer, Unreachable};
 
 /// The batches of a `Fetch` response, per partition in response order. A corrupt batch fails only its own partition.
@@ -26,6 +25,11 @@ pub enum Halt {
     Stopped,
     /// Registration timed out. All data is on disk, as with `Stopped`.
     Unregistered {
+        /// The cause, and what the operator can do.
+        why: String,
+    },
+    /// The node must not serve this cluster with its configuration. All data is on disk, as with `Stopped`.
+    Misconfigured {
         /// The cause, and what the operator can do.
         why: String,
     },

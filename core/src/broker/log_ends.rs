@@ -1,9 +1,9 @@
-//! The request in which a broker reports the log ends of partitions without a leader (docs/adr/0019).
+//! The request in which a broker reports the log ends of partitions without a leader (docs/adr/0019), or in conflict with it (docs/adr/0027).
 //!
 //! It is a pre-vote for those partitions. Apache Kafka and older releases reject that with INVALID_REQUEST, and keep the connection.
 //! A log with a defect has a second entry without `PreVote`. Its offset is `min_end` of a repaired log, and -1 for a corrupt one.
 
-use crate::controller::{Image, LogDefect, LogEnd};
+use crate::controller::{Conflict, Image, LogDefect, LogEnd};
 use crate::id::Offset;
 use crate::partition::{METADATA_TOPIC, PartitionId};
 use crate::wire::api::vote::{PartitionData, TopicData, VoteRequest};
@@ -21,6 +21,7 @@ pub(super) fn encode(cluster: &str, image: &Image, reports: &[LogEnd]) -> VoteRe
         last_offset_epoch: end.last_epoch,
         last_offset: end.offset,
         pre_vote: true,
+        klamm_conflict: end.conflict.map_or(0, |conflict| conflict as i8),
     };
     let entries = |end: &LogEnd| {
         let offset = end.defect.map(|defect| match defect {
@@ -59,6 +60,7 @@ pub(super) fn decode(request: &VoteRequest) -> Vec<LogEnd> {
         last_epoch: it.last_offset_epoch,
         offset: it.last_offset,
         defect: second.map(defect),
+        conflict: [Conflict::LeaderIsBehind, Conflict::Forked].into_iter().find(|conflict| *conflict as i8 == it.klamm_conflict),
     };
     let logs = request.topics.iter().flat_map(|topic| topic.partitions.chunk_by(|_, next| !next.pre_vote));
     logs.map(|entries| report(&entries[0], entries.get(1))).collect()
@@ -81,6 +83,7 @@ mod tests {
             last_epoch: LeaderEpoch(0),
             offset: Offset(5),
             defect,
+            conflict: None,
         };
         let defects = [Some(LogDefect::Repaired { min_end: Offset(3) }), None, Some(LogDefect::Corrupt)];
         let request = encode("cluster", &f.image, &(0..).zip(defects).map(report).collect::<Vec<_>>());

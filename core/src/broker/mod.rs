@@ -52,11 +52,10 @@ pub use api::client_metrics::PushedMetrics;
 pub use api::produce::gate::ProduceEvent;
 pub use api::produce::record_check::{ProduceBatches, RecordCheck};
 pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAULT};
-pub use context::{SecurityCounts, SecurityEvent};
+pub use context::{Alert, CLOCK_TOLERANCE_MS, SecurityCounts, SecurityEvent};
 pub use effect::{Effect, is_for_controller};
 pub use health_reports::HEALTH_TOPIC;
 pub use input::{Input, batches_of, fetched_of};
-pub(crate) use input::{fetched_batches, produced_batches};
 pub use lifecycle::{EPOCH_FILE, encode_epoch, ran_with_fsync};
 pub use maintenance::ScrubGauges;
 pub use metrics::{
@@ -67,9 +66,8 @@ pub use storage::{CATCH_UP_FILE, DIR_IDS_FILE};
 pub use view::View;
 
 use crate::controller::Image;
-use crate::id::{BrokerId, CallId, ConnId, LogId, Offset};
+use crate::id::{BrokerId, ConnId, LogId, Offset};
 use crate::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
-use crate::protocol::ApiKey;
 use crate::rng::Rng;
 use crate::time::{Instant, Now, Timestamp};
 use alter_partition::AlterPartitionManager;
@@ -154,8 +152,8 @@ impl Broker {
         broker
     }
 
-    /// Supplies the modification times of the recovered segments whose records have no timestamps, by log and base offset. Call it before the first
-    /// input. Without them, such segments are retained as if they had been written at the first retention check.
+    /// Supplies the modification times of the recovered segments, by log and base offset. Call it before the first input. Without them, segments are
+    /// retained as if they had been written at the first retention check.
     pub fn set_write_times(&mut self, times: impl IntoIterator<Item = (LogId, Offset, Timestamp)>) {
         self.replicas.set_write_times(times);
     }
@@ -213,6 +211,8 @@ impl Broker {
             Input::Stop => self.lifecycle.request_shutdown(&mut self.cx, &mut self.metadata, &mut self.replicas),
         }
         self.deliver_events();
+        self.metadata.review_clocks(&mut self.cx, &mut self.replicas);
+        self.deliver_events();
         while self.run_pending_work() {}
         self.replicas.flush_checkpoints(&mut self.cx);
         self.lifecycle.halt_if_drained(&mut self.cx, &mut self.replicas);
@@ -222,16 +222,6 @@ impl Broker {
     fn sharing(&mut self) -> (&mut Api, Components<'_>) {
         let Self { cx, metadata, replicas, persister, api, .. } = self;
         (api, Components { cx, metadata, replicas, persister })
-    }
-
-    /// Closes a connection with the next input.
-    pub(crate) fn close_connection(&mut self, conn: ConnId, why: &'static str) {
-        self.cx.close(conn, why);
-    }
-
-    /// The API and version of a call in flight.
-    pub(crate) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
-        self.cx.api_of_call(call)
     }
 
     /// Charges the time that a connection's last request took to its `request_percentage` quota, if it has one.

@@ -1,7 +1,7 @@
 //! Routes each request through admission to its handler, with the components that the handler needs.
 
 use super::api::Origin;
-use super::api::admission::Ruling;
+use super::api::admission::{Ruling, recognize_node};
 use super::api::authentication::Sender;
 use super::api::authorization::{Access, redact_metadata};
 use super::api::client_metrics::Client;
@@ -12,6 +12,7 @@ use super::api::streams_topics;
 use super::api::transactions::coordinator::CoordinatorRequest;
 use super::api::transactions::markers::MarkerTargets;
 use super::api::transactions::{inspect, offsets};
+use super::controller::PlannedChange;
 use super::coordination::caller;
 use super::{Broker, health_reports, log_ends};
 use crate::broker::api::{
@@ -47,7 +48,11 @@ impl Broker {
     pub(super) fn handle_request(&mut self, token: Token, mut request: QueuedRequest) {
         let Self { cx, metadata, api, .. } = self;
         let origin = Origin { token, version: request.header.version, listener: api.connections.listener(token.conn) };
-        let sender = request.forwarded_for.clone().map_or_else(|| api.authentication.sender(cx, token.conn), Sender::Client);
+        api.authentication.on_request(cx, token.conn, &mut request.body);
+        let sender = match &request.forwarded_for {
+            Some(client) => Sender::Client(client.clone()),
+            None => recognize_node(cx, metadata, origin, api.authentication.sender(cx, token.conn), request.header.api),
+        };
         let ruling = api.admission.check(cx, metadata, origin, &sender, &mut request);
         if let Some(until) = api.admission.throttling.muted_until(cx, token) {
             api.connections.throttle(cx, token.conn, until);
@@ -209,13 +214,18 @@ impl Broker {
             }
             Request::BrokerRegistration(body) => controller.handle_registration(cx, metadata, replicas, token, &body),
             Request::BrokerHeartbeat(body) => controller.handle_heartbeat(cx, metadata, replicas, token, &body),
-            Request::CreateTopics(body) => self.plan(token, |planner| planner.create_topics(&body)),
+            Request::CreateTopics(body) => {
+                let brokers = metadata.cluster_size(cx);
+                self.plan(token, |planner| planner.create_topics_with(&body, brokers));
+            }
             Request::DeleteTopics(body) => self.plan(token, |planner| planner.delete_topics(version, &body)),
             Request::CreatePartitions(body) => self.plan(token, |planner| planner.create_partitions(&body)),
             Request::AlterConfigs(body) => self.plan(token, |planner| planner.alter_configs(&body)),
             Request::IncrementalAlterConfigs(body) => self.plan(token, |planner| planner.incremental_alter_configs(&body)),
-            Request::ElectLeaders(body) => controller.handle_elect_leaders(cx, metadata, replicas, token, &body),
-            Request::AlterPartitionReassignments(body) => self.plan(token, |planner| planner.alter_partition_reassignments(&body)),
+            Request::ElectLeaders(body) => controller.change_leaders(cx, metadata, replicas, PlannedChange::Election(token, body)),
+            Request::AlterPartitionReassignments(body) => {
+                controller.change_leaders(cx, metadata, replicas, PlannedChange::Reassignment(token, body))
+            }
             Request::UpdateFeatures(body) => {
                 let (mut plan, upgrades_kraft) = features::plan_beside_kraft(&mut cx.planner(metadata.planned()), version, &body);
                 if upgrades_kraft && let Err(why) = metadata.upgrade_kraft_version(cx, replicas, body.validate_only) {

@@ -14,6 +14,7 @@ use crate::partition::isr::Isr;
 use crate::partition::leader::Leader;
 use crate::partition::{OFFSETS_TOPIC, Partition, PartitionId, TRANSACTIONS_TOPIC};
 use crate::quorum::{Quorum, Voters};
+use crate::security::Authorizer;
 use std::time::Duration;
 
 /// A read-only view of a broker.
@@ -38,6 +39,12 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn id(&self) -> BrokerId {
         self.broker.cx.me()
+    }
+
+    /// The alerts that are raised.
+    #[must_use]
+    pub fn alerts(&self) -> Vec<super::Alert> {
+        self.broker.cx.alerts().map(|(alert, _)| alert).collect()
     }
 
     /// The latest metrics of each connected client that a subscription matches.
@@ -104,6 +111,12 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         self.broker.metadata.is_caught_up(&self.broker.cx)
+    }
+
+    /// Decides on operations, together with the ACLs in `image`.
+    #[must_use]
+    pub fn authorizer(&self) -> &'a Authorizer {
+        self.broker.cx.authorizer()
     }
 
     /// The value of a key in the node's configuration file.
@@ -214,11 +227,12 @@ impl<'a> View<'a> {
         self.broker.cx.is_metadata_stalled()
     }
 
-    /// Whether a leader waits before it proposes a demoted replica again.
+    /// Whether a leader waits before it proposes a demoted replica again, or for the successors in a handover.
     #[doc(hidden)]
     #[must_use]
     pub fn defers_isr_expansion(&self, id: PartitionId) -> bool {
-        self.broker.replicas.defers_expansion(&self.broker.cx, id)
+        let awaits_successors = self.broker.replicas.leader(id).is_some_and(|leader| leader.handover.is_some() && !leader.is_replaceable());
+        awaits_successors || self.broker.replicas.defers_expansion(&self.broker.cx, id)
     }
 
     /// Whether a replica has moved to this directory while the local metadata still assigns it to another one.
@@ -259,11 +273,11 @@ impl<'a> View<'a> {
         self.broker.cx.now()
     }
 
-    /// The wall clock time that the driver passed with the last input.
+    /// The cluster's time at the last input: the one by which things expire, and the one with which they are stamped.
     #[doc(hidden)]
     #[must_use]
-    pub fn wall(&self) -> crate::time::Timestamp {
-        self.broker.cx.wall()
+    pub fn cluster_time(&self) -> (crate::time::Timestamp, crate::time::Timestamp) {
+        (self.broker.cx.time().earliest(), self.broker.cx.wall())
     }
 
     /// The state of the coordinator that has loaded this partition, as one record per key. An offset in an open transaction comes with its

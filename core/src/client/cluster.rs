@@ -11,8 +11,8 @@ use super::metadata::Metadata;
 use super::versions::{Api, Versions};
 use super::{Topic, TopicPartition};
 use crate::client::Input;
-use crate::id::{BrokerId, CallId, ConnId, LeaderEpoch};
-use crate::protocol::{ApiKey, Request, Response};
+use crate::id::{BrokerId, ConnId, LeaderEpoch};
+use crate::protocol::{Request, Response};
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
@@ -78,11 +78,6 @@ impl<P> Cluster<P> {
             self.metadata.add_broker(leader.0, address);
         }
         self.metadata.told(part, leader)
-    }
-
-    /// The API and version of a call in flight.
-    pub(super) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
-        self.links.api_of_call(call)
     }
 
     pub(super) fn poll(&mut self) -> Option<LinkEffect> {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-pub use crate::compat::client::{Effect, Input};
 pub use crate::net::Address;
 
 /// What producer and consumer have in common. Names and defaults are Kafka's.

@@ -10,7 +10,7 @@ use super::Effect;
 use super::io::{Address, Common};
 use super::versions::Versions;
 use crate::id::{BrokerId, CallId, ConnId};
-use crate::protocol::{ApiKey, Request, Response};
+use crate::protocol::{Request, Response};
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::{mutant, probe};
@@ -89,7 +89,6 @@ enum Link {
 struct Call<P> {
     peer: Peer,
     conn: ConnId,
-    api: (ApiKey, i16),
     until: Instant,
     /// `None`: the negotiation of versions, which is ours.
     of: Option<P>,
@@ -225,13 +224,8 @@ impl<P> Links<P> {
     fn call(&mut self, peer: Peer, conn: ConnId, version: i16, request: Request, until: Instant, of: Option<P>) {
         let call = CallId(self.next);
         self.next += 1;
-        self.calls.insert(call, Call { peer, conn, api: (request.api(), version), until, of });
+        self.calls.insert(call, Call { peer, conn, until, of });
         self.effects.push_back(LinkEffect::Send { conn, call, version, request: Box::new(request), answered: true });
-    }
-
-    /// The API and version of a call in flight.
-    pub(super) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
-        self.calls.get(&call).map(|call| call.api)
     }
 
     /// A request that has no answer has left.

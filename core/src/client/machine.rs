@@ -13,7 +13,6 @@ use crate::protocol::{Request, Response};
 
 /// Something that happened. Inputs about a connection that the machine has closed are ignored.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Input<C> {
     /// The instant that `deadline()` named has come, or the driver felt like it.
     Tick,
@@ -45,7 +44,6 @@ pub enum Input<C> {
 
 /// Something to be done, in order.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Effect<E> {
     /// Make a connection; the answer is `Connected` or `Closed`. The machine owns the time-out.
     Connect {

@@ -41,6 +41,15 @@ pub fn by_key(key: &[u8], partitions: u32) -> PartitionIndex {
     index((murmur2(key) & 0x7fff_ffff) % partitions)
 }
 
+/// The partition of a keyed record with librdkafka's default partitioner.
+///
+/// # Panics
+/// If the topic has no partitions.
+#[must_use]
+pub fn by_crc32(key: &[u8], partitions: u32) -> PartitionIndex {
+    index(crc_fast::crc32_iso_hdlc(key) % partitions)
+}
+
 /// What a choice may look at: how many partitions the topic has, and which of them have a leader (ascending).
 #[derive(Clone, Copy, Debug)]
 pub struct Partitions<'a> {

@@ -83,14 +83,14 @@ pub struct BrokerConfig {
     pub durability: Durability,
     /// The properties that were set in the file, on the command line or in the environment, with Kafka's names; defaults are not in it.
     pub fixed: Properties,
+    /// While other nodes have more protective settings: this node's dynamic configs, with those settings on top.
+    pub overrides: Option<Properties>,
     /// `num.partitions`
     pub num_partitions: i32,
     /// `default.replication.factor`
     pub replication_factor: i16,
     /// `auto.create.topics.enable`
     pub auto_create_topics: bool,
-    /// `delete.topic.enable`
-    pub delete_topics: bool,
     /// `log.retention.check.interval.ms`
     pub retention_check_ms: i64,
     /// `offsets.topic.num.partitions`
@@ -180,10 +180,10 @@ impl BrokerConfig {
             endpoints,
             dirs,
             durability: if text(&fixed, "log.durability") == "page-cache" { Durability::PageCache } else { Durability::Fsync },
+            overrides: None,
             num_partitions: int("num.partitions"),
             replication_factor: short("default.replication.factor")?,
             auto_create_topics: text(&fixed, "auto.create.topics.enable") == "true",
-            delete_topics: text(&fixed, "delete.topic.enable") == "true",
             retention_check_ms: long("log.retention.check.interval.ms"),
             offsets_partitions: int("offsets.topic.num.partitions"),
             offsets_replication_factor: short("offsets.topic.replication.factor")?,

@@ -194,7 +194,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Int,
         default: Some("1"),
         valid: Valid::Any,
-        doc: "The replication factor of topics created without one.",
+        doc: "The replication factor of topics created without one. If unset, they get three replicas, or one on each broker of a smaller cluster.",
     },
     Key {
         name: "delete.topic.enable",
@@ -523,7 +523,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Password,
         default: None,
         valid: Valid::Any,
-        doc: "The users that may use the HTTP port, as `name:password,...`. Health checks need no login.",
+        doc: "Users with full access to the HTTP port, as `name:password,...`. If it is set, only health checks need no login.",
     },
     Key {
         name: "http.listen",
@@ -552,6 +552,13 @@ pub(super) const KEYS: &[Key] = &[
         default: None,
         valid: Valid::Any,
         doc: "The listener used for communication between brokers.",
+    },
+    Key {
+        name: "internal.topic.protection.enable",
+        kind: Kind::Boolean,
+        default: Some("true"),
+        valid: Valid::Any,
+        doc: "Whether the controller refuses to delete an internal topic, to add partitions to it, or to give it a cleanup policy that loses its records.",
     },
     Key {
         name: "leader.imbalance.check.interval.seconds",
@@ -639,11 +646,18 @@ pub(super) const KEYS: &[Key] = &[
         doc: "The cleanup policy for old segments: `delete`, `compact` (keep the latest record of each key), both, or empty for neither.",
     },
     Key {
+        name: "log.clock.jump.probation.ms",
+        kind: Kind::Long,
+        default: Some("86400000"),
+        valid: Valid::AtLeast(0),
+        doc: "How long the only node of a cluster must run after a jump of its clock before anything expires by the new time.",
+    },
+    Key {
         name: "log.dir",
         kind: Kind::List,
         default: Some("/tmp/kafka-logs"),
         valid: Valid::Any,
-        doc: "The log directory, used if `log.dirs` is not set.",
+        doc: "The log directory, used if `log.dirs` is not set. The default is used only if it is formatted already.",
     },
     Key {
         name: "log.dir.demotion.enable",
@@ -966,7 +980,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Int,
         default: Some("1"),
         valid: Valid::AtLeast(1),
-        doc: "The minimum number of in-sync replicas required for a write with acks=all.",
+        doc: "The minimum number of in-sync replicas required for a write with acks=all. If unset, a new topic in a cluster of three or more brokers needs a majority of its replicas.",
     },
     Key { name: "node.id", kind: Kind::Int, default: None, valid: Valid::AtLeast(0), doc: "The id of this node." },
     Key {
@@ -1260,6 +1274,20 @@ pub(super) const KEYS: &[Key] = &[
         doc: "The mechanism with which this node logs in to brokers.",
     },
     Key {
+        name: "sasl.oauthbearer.allow.unverified.audience",
+        kind: Kind::Boolean,
+        default: Some("false"),
+        valid: Valid::Any,
+        doc: "Whether `sasl.oauthbearer.expected.audience` may be unset. Tokens for any audience are then accepted.",
+    },
+    Key {
+        name: "sasl.oauthbearer.allow.unverified.issuer",
+        kind: Kind::Boolean,
+        default: Some("false"),
+        valid: Valid::Any,
+        doc: "Whether `sasl.oauthbearer.expected.issuer` may be unset. Tokens of any issuer are then accepted.",
+    },
+    Key {
         name: "sasl.oauthbearer.client.credentials.client.id",
         kind: Kind::String,
         default: None,
@@ -1285,14 +1313,14 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::List,
         default: Some(""),
         valid: Valid::Any,
-        doc: "An OAuth token must name one of these audiences. If empty, it must name none.",
+        doc: "An OAuth token must name one of these audiences. Required for OAUTHBEARER.",
     },
     Key {
         name: "sasl.oauthbearer.expected.issuer",
         kind: Kind::String,
         default: None,
         valid: Valid::Any,
-        doc: "The issuer that an OAuth token must name.",
+        doc: "The issuer that an OAuth token must name. Required for OAUTHBEARER.",
     },
     Key {
         name: "sasl.oauthbearer.jwks.endpoint.refresh.ms",
@@ -1461,6 +1489,13 @@ pub(super) const KEYS: &[Key] = &[
         default: Some("none"),
         valid: Valid::Any,
         doc: "Whether a TLS client presents a certificate: `required`, `requested` or `none`. A SASL_SSL listener uses only its own, prefixed setting.",
+    },
+    Key {
+        name: "ssl.crl.location",
+        kind: Kind::String,
+        default: None,
+        valid: Valid::Any,
+        doc: "A PEM file with a current revocation list of each authority that issues the certificates of a listener's peers.",
     },
     Key {
         name: "ssl.enabled.protocols",

@@ -9,10 +9,12 @@ use super::{Key, Kind, Properties, Valid, broker, connections, security};
 /// What else than the defaults of topics is read anew each time. The throttles are no properties of a file in Kafka; here they may be.
 const OTHERS: &[&str] = &[
     "follower.replication.throttled.rate",
+    "internal.topic.protection.enable",
     "leader.replication.throttled.rate",
     "log.cleaner.backoff.ms",
     "log.cleaner.dedupe.buffer.size",
     "log.cleaner.io.max.bytes.per.second",
+    "log.clock.jump.probation.ms",
     "log.dir.demotion.enable",
     "log.dir.probation.ms",
     "log.dir.slow.threshold.ms",
@@ -100,11 +102,12 @@ pub fn validate(properties: &Properties) -> Result<(), String> {
     Ok(())
 }
 
-/// Validates a change of the properties of one broker, or of all. A security config that it keeps, such as one from Kafka, does not block it.
+/// Validates a change of the properties of one broker, or of all. A config that it keeps, such as one from Kafka, does not block it.
 pub(crate) fn validate_change(before: &Properties, after: &Properties, is_per_broker: bool) -> Result<(), String> {
-    check_size(after)?;
-    let mut checked = after.clone();
-    checked.retain(|name, value| !(security::affects_access(name) || security::is_unused_tuning(name)) || before.get(name) != Some(value));
+    let checked = super::changed(before, after);
+    if checked.keys().any(|name| broker::key(name).is_none() && !before.contains_key(name)) {
+        check_size(after)?;
+    }
     validate(&checked).and_then(|()| security::check_scope(checked.keys(), is_per_broker))
 }
 

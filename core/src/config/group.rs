@@ -121,6 +121,18 @@ pub fn keys() -> &'static [Key] {
     &KEYS
 }
 
+/// The configs that a change must be validated with: those that it sets, and the session timeout or heartbeat interval that goes with one.
+pub(crate) fn affected(before: &Properties, after: &Properties) -> Properties {
+    let mut affected = super::changed(before, after);
+    for kind in ["consumer", "share", "streams"] {
+        let pair = [format!("{kind}.session.timeout.ms"), format!("{kind}.heartbeat.interval.ms")];
+        if pair.iter().any(|name| before.get(name) != after.get(name)) {
+            affected.extend(pair.iter().filter_map(|name| Some((name.clone(), after.get(name)?.clone()))));
+        }
+    }
+    affected
+}
+
 /// Whether a group may have these settings.
 ///
 /// # Errors

@@ -17,7 +17,6 @@ const BUFFER_MEMORY: i64 = 512 << 20;
 
 /// A limit on the state of clients. It prevents only growth: state above it is still loaded and served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Limit {
     /// Estimated memory of all groups.
     GroupCoordinatorBytes,
@@ -86,7 +85,6 @@ impl Limit {
 
 /// How much of a limit is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Usage {
     /// The limit.
     pub limit: Limit,

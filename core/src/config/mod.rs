@@ -15,6 +15,7 @@ pub mod key;
 pub mod known;
 pub mod layers;
 pub mod limits;
+pub mod protective;
 pub mod quorum;
 pub mod remote;
 pub mod security;
@@ -33,3 +34,9 @@ pub use topic::TopicConfig;
 
 /// The properties of one resource that somebody set, by name.
 pub type Properties = std::collections::BTreeMap<String, String>;
+
+/// The entries of `after` that are new or have another value. Only these are validated: another release or other defaults may have allowed the rest.
+pub(crate) fn changed(before: &Properties, after: &Properties) -> Properties {
+    let changed = after.iter().filter(|(name, value)| before.get(*name) != Some(value));
+    changed.map(|(name, value)| (name.clone(), value.clone())).collect()
+}

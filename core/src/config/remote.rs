@@ -15,6 +15,8 @@ pub const ENABLE: &str = "remote.storage.enable";
 pub const ID: &str = "klamm.remote.id";
 /// A hidden topic config: its [`Origin`]. A request that creates a topic may set it to [`Origin::Restored`].
 pub const ORIGIN: &str = "klamm.remote.origin";
+/// The value of [`ORIGIN`] in a request that restores a topic which is not tiered. It is not stored.
+pub const RESTORED_UNTIERED: &str = "restored";
 
 /// The prefix of a hidden cluster default for each closed series. Its value is the last number issued in that series.
 const CLOSED: &str = "klamm.remote.closed.";
@@ -98,7 +100,6 @@ impl fmt::Display for RemoteTopicId {
 
 /// How a topic came to be tiered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Origin {
     /// It was created so.
     Created,
@@ -192,7 +193,10 @@ pub(crate) fn is_enabled(own: &Properties, layers: Layers<'_>) -> bool {
 }
 
 /// Checks how the tiering configs of a topic fit its others. The rules are those of Kafka's `LogConfig`.
-pub(crate) fn validate(was_tiered: bool, own: &Properties, layers: Layers<'_>) -> Result<(), String> {
+///
+/// `stored` are the configs that the topic has been tiered with. A rule does not apply if its configs are still the same.
+pub(crate) fn validate(was_tiered: bool, stored: Option<&Properties>, own: &Properties, layers: Layers<'_>) -> Result<(), String> {
+    let is_changed = |name: &str| stored.is_none_or(|stored| stored.get(name) != own.get(name));
     if !is_enabled(own, layers) {
         if was_tiered && !flag_of("remote.log.delete.on.disable", own, layers) {
             return Err(
@@ -203,15 +207,16 @@ pub(crate) fn validate(was_tiered: bool, own: &Properties, layers: Layers<'_>) -
         }
         return Ok(());
     }
-    if has_policy("compact", own, layers) {
+    if is_changed("cleanup.policy") && has_policy("compact", own, layers) {
         return Err("A compacted topic cannot be tiered: cleanup.policy must be delete, or empty.".to_owned());
     }
     for (name, total_name) in [BY_SIZE, BY_TIME] {
         let (local, total) = (local_limit(name, total_name, own, layers), number_of(total_name, own, layers));
-        if total >= 0 && !(0..=total).contains(&local) {
+        let is_limit_changed = is_changed(name) || is_changed(total_name);
+        if is_limit_changed && total >= 0 && !(0..=total).contains(&local) {
             return Err(format!("Invalid value {local} for configuration {name}: Value must not exceed {total_name} ({total})"));
         }
-        if local != total && flag_of(COPY_DISABLE, own, layers) {
+        if (is_limit_changed || is_changed(COPY_DISABLE)) && local != total && flag_of(COPY_DISABLE, own, layers) {
             return Err(format!(
                 "With {COPY_DISABLE}=true, {name} must be -2 or equal to {total_name}, because no more records are uploaded."
             ));

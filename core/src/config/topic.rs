@@ -100,15 +100,19 @@ const RETENTION: &str = "retention.ms";
 /// # Errors
 /// What is wrong, in Kafka's words; answered as INVALID_CONFIG.
 pub fn validate(own: &Properties, layers: Layers<'_>) -> Result<(), String> {
-    validate_values(own, layers)?;
+    validate_keys(own)?;
+    validate_lags(own, layers)?;
     if remote::is_enabled(own, layers) && !layers.fixed.contains_key(remote::URL) {
         return Err(remote::DISABLED.to_owned());
     }
-    remote::validate(false, own, layers)
+    remote::validate(false, None, own, layers)
 }
 
-/// The part of [`validate`] that does not concern tiered storage.
-pub(crate) fn validate_values(own: &Properties, layers: Layers<'_>) -> Result<(), String> {
+/// Validates each config on its own.
+///
+/// # Errors
+/// A name is unknown, or a value is invalid.
+pub fn validate_keys(own: &Properties) -> Result<(), String> {
     if let Some(unknown) = own.keys().find(|name| key(name).is_none()) {
         return Err(format!("Unknown topic config name: {unknown}"));
     }
@@ -117,8 +121,16 @@ pub(crate) fn validate_values(own: &Properties, layers: Layers<'_>) -> Result<()
             topic_key.key.parse(text)?;
         }
     }
-    let number = |name| number_of(name, own, layers);
-    let (min, max) = (number("min.compaction.lag.ms"), number("max.compaction.lag.ms"));
+    Ok(())
+}
+
+/// The minimum and the maximum compaction lag.
+pub(crate) fn lags(own: &Properties, layers: Layers<'_>) -> (i64, i64) {
+    (number_of("min.compaction.lag.ms", own, layers), number_of("max.compaction.lag.ms", own, layers))
+}
+
+pub(crate) fn validate_lags(own: &Properties, layers: Layers<'_>) -> Result<(), String> {
+    let (min, max) = lags(own, layers);
     if min > max {
         return Err(format!("conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"));
     }

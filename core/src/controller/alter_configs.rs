@@ -12,7 +12,7 @@ use crate::collections::{SortedMap, SortedSet};
 use crate::config::client_metrics::{SUBSCRIPTIONS_MAX, Subscription};
 use crate::config::share::ShareConfig;
 use crate::config::streams::StreamsConfig;
-use crate::config::{Durability, Key, Kind, Properties, broker, connections, dynamic, group, remote, security, topic};
+use crate::config::{Durability, Key, Kind, Layers, Properties, broker, changed, connections, dynamic, group, remote, security, topic};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::mutant;
@@ -129,7 +129,7 @@ impl Planner<'_> {
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
         }
         self.judge_min_isr(resource, before, after)?;
-        self.judge_settings_of(resource, after)?;
+        self.judge_settings_of(resource, before, after)?;
         if resource.kind == ResourceKind::ClientMetrics && before.is_empty() && !after.is_empty() {
             self.check_subscription_count(earlier)?;
         }
@@ -183,36 +183,43 @@ impl Planner<'_> {
         Some(Record::ClearElr(ClearElrRecord { topic_name }))
     }
 
-    fn judge_settings_of(&self, resource: &Resource, after: &Properties) -> Result<(), Refusal> {
+    /// A stored config never blocks a change that does not concern it.
+    fn judge_settings_of(&self, resource: &Resource, before: &Properties, after: &Properties) -> Result<(), Refusal> {
         match resource.kind {
-            ResourceKind::Topic => self.judge_topic_settings(&resource.name, after),
+            ResourceKind::Topic => self.judge_topic_settings(&resource.name, before, after),
             ResourceKind::Broker => self.judge_broker_settings(resource, after),
             ResourceKind::Group => {
-                let types = group::validate(after, &self.config.consumer_groups);
-                types
-                    .and_then(|()| ShareConfig::new(&self.config.fixed).validate(after))
-                    .and_then(|()| StreamsConfig::new(&self.config.fixed).validate(after))
+                let affected = group::affected(before, after);
+                group::validate(&affected, &self.config.consumer_groups)
+                    .and_then(|()| ShareConfig::new(&self.config.fixed).validate(&affected))
+                    .and_then(|()| StreamsConfig::new(&self.config.fixed).validate(&affected))
                     .map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
             }
-            ResourceKind::ClientMetrics => Subscription::parse(after).map(drop).map_err(|(code, why)| Refusal::new(code, why)),
+            ResourceKind::ClientMetrics => {
+                let affected = if Subscription::parse(before).is_ok() { after } else { &changed(before, after) };
+                Subscription::parse(affected).map(drop).map_err(|(code, why)| Refusal::new(code, why))
+            }
             ResourceKind::BrokerLogger => Ok(()),
         }
     }
 
-    fn judge_topic_settings(&self, topic: &str, after: &Properties) -> Result<(), Refusal> {
+    fn judge_topic_settings(&self, topic: &str, before: &Properties, after: &Properties) -> Result<(), Refusal> {
         if topic.is_empty() {
             return Err(invalid("Default topic resources are not allowed."));
         }
         name::validate(topic).map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
-        topic::validate_values(after, self.image.layers(self.config)).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))?;
-        self.check_tiering(topic, after)?;
-        let before = self.image.properties(&Resource { kind: ResourceKind::Topic, name: topic.to_owned() });
-        self.judge_flushes(before, after).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))?;
+        let (layers, invalid_config) = (self.image.layers(self.config), |why| Refusal::new(ErrorCode::INVALID_CONFIG, why));
+        topic::validate_keys(&changed(before, after)).map_err(invalid_config)?;
+        if topic::lags(before, layers) != topic::lags(after, layers) {
+            topic::validate_lags(after, layers).map_err(invalid_config)?;
+        }
+        self.check_tiering(topic, self.image.remote_id(topic).map(|_| before), after)?;
+        self.judge_flushes(before, after).map_err(invalid_config)?;
         if self.image.topic(topic).is_none() {
             let words = format!("The topic '{topic}' does not exist.");
             return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, words));
         }
-        Ok(())
+        self.check_internal_configs(topic, after)
     }
 
     /// A topic cannot be synced more often than its brokers sync anything.
@@ -240,12 +247,10 @@ impl Planner<'_> {
             topic::judge_retention(after.get(RETENTION).map(String::as_str)).map_err(invalid)?;
         }
         // The broker-wide defaults must go together too.
-        let mut layers = self.image.layers(self.config);
-        if resource.name.is_empty() {
-            layers.cluster = after;
-        } else {
-            layers.broker = after;
-        }
+        let current = self.image.layers(self.config);
+        let with =
+            |configs| if resource.name.is_empty() { Layers { cluster: configs, ..current } } else { Layers { broker: configs, ..current } };
+        let layers = with(after);
         if [connections::MAX_PER_IP, connections::OVERRIDES, connections::CREATION_RATE]
             .iter()
             .any(|name| before.get(*name) != after.get(*name))
@@ -253,7 +258,11 @@ impl Planner<'_> {
             connections::validate(layers).map_err(invalid)?;
         }
         self.check_tiered_defaults(layers).map_err(invalid)?;
-        topic::validate(&Properties::new(), layers).map_err(invalid)
+        let none = Properties::new();
+        if topic::lags(&none, with(before)) != topic::lags(&none, layers) {
+            topic::validate_lags(&none, layers).map_err(invalid)?;
+        }
+        Ok(())
     }
 
     /// A node of an earlier release would forward a security config without validating it, and then ignore it.

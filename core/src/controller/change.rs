@@ -57,6 +57,10 @@ pub struct Target {
     pub is_recovering: bool,
     /// A replica that may have lost what it once held.
     pub lost: Option<BrokerId>,
+    /// A replica that has started without a clean shutdown.
+    pub crashed: Option<BrokerId>,
+    /// The candidate was chosen by comparing the replicas' logs.
+    pub is_compared: bool,
     /// It begins with a new log, since it has no longer the disk of the old one.
     pub emptied: Option<BrokerId>,
     /// A replica that lies in another directory now.
@@ -78,6 +82,8 @@ impl Target {
             adding: partition.adding.clone(),
             is_recovering: partition.is_recovering,
             lost: None,
+            crashed: None,
+            is_compared: false,
             emptied: None,
             moved: None,
             election: Election::Online,
@@ -111,6 +117,7 @@ pub(super) fn change_with(
     let target = complete(target);
     let keeps_last = !rules.has_elr || mutant!(LastReplicaStanding);
     let (election, is_touched) = (target.election, target.is_touched);
+    let (crashed, is_compared) = (target.crashed, target.is_compared);
     let mut next = Partition {
         directories: directories(partition, &target, rules),
         is_recovering: target.is_recovering,
@@ -125,7 +132,13 @@ pub(super) fn change_with(
         next.last_known_elr = formerly_eligible(partition, &next, rules);
     }
     next.last_known_elr.retain(|id| Some(*id) != emptied);
-    let is_unclean = elect(partition, &mut next, election, rules);
+    next.unverified = unverified(&next, crashed.filter(|_| compares_logs));
+    // Without reports of log ends, the replicas would wait for a comparison forever.
+    let is_waived = !compares_logs || is_compared || election == Election::Unclean;
+    let uncompared: Vec<BrokerId> = next.elr.iter().copied().filter(|id| compares_logs && next.needs_comparison(*id)).collect();
+    let is_unclean = elect(partition, &mut next, election, rules, if is_waived { &[] } else { &uncompared });
+    let may_lose_records = is_unclean || next.leader.is_some_and(|leader| uncompared.contains(&leader));
+    let is_forced = may_lose_records && election == Election::Unclean && !is_compared;
     if next.isr.is_empty() && keeps_last {
         // Before KIP-966 the last member stays, whatever became of it: somebody must know who was in sync.
         next.isr = partition.isr.iter().copied().filter(|id| next.replicas.contains(id)).collect();
@@ -145,7 +158,14 @@ pub(super) fn change_with(
     let leaves = |replica: &BrokerId| !next.replicas.contains(replica);
     let is_bumped = partition.replicas.iter().any(|replica| leaves(replica) || turns(replica));
     let touch = PartitionChangeRecord { partition_id: id.index, topic_id: id.topic, isr: Some(next.isr.clone()), ..Default::default() };
-    difference(id, partition, &next, is_bumped).or(is_touched.then_some(touch))
+    let record = difference(id, partition, &next, is_bumped || is_forced).or(is_touched.then_some(touch))?;
+    Some(PartitionChangeRecord { klamm_is_forced: is_forced, ..record })
+}
+
+/// The only replica of a partition has nothing to be compared with.
+fn unverified(next: &Partition, crashed: Option<BrokerId>) -> Vec<BrokerId> {
+    let is_unverified = |id: &BrokerId| next.unverified.contains(id) || (Some(*id) == crashed && next.replicas.len() > 1);
+    next.elr.iter().copied().filter(is_unverified).collect()
 }
 
 /// A move is complete when every replica that comes is in sync, and, where fewer come than go, every one that stays: else the partition could be left with fewer in
@@ -181,9 +201,9 @@ fn eligible(partition: &Partition, next: &Partition, lost: Option<BrokerId>, rul
     elr
 }
 
-/// Sets the leader, and what follows from an election for ISR and ELR. Returns whether the election was unclean.
-fn elect(partition: &Partition, next: &mut Partition, election: Election, rules: &Rules<'_>) -> bool {
-    let is_eligible = |id: &BrokerId| next.isr.contains(id) || (next.isr.is_empty() && next.elr.contains(id));
+/// Sets the leader, and what follows from an election for ISR and ELR. Returns whether the election was unclean. `excluded` are members of the ELR.
+fn elect(partition: &Partition, next: &mut Partition, election: Election, rules: &Rules<'_>, excluded: &[BrokerId]) -> bool {
+    let is_eligible = |id: &BrokerId| next.isr.contains(id) || (next.isr.is_empty() && next.elr.contains(id) && !excluded.contains(id));
     let is_valid = |id: &&BrokerId| is_eligible(id) && (rules.may_lead)(**id);
     let preferred = next.replicas.first().filter(|_| election == Election::Preferred);
     if mutant!(PreferredNotInIsr)
@@ -289,6 +309,8 @@ fn difference(id: PartitionId, before: &Partition, next: &Partition, is_bumped: 
         eligible_leader_replicas: list(&before.elr, &next.elr),
         last_known_elr: list(&before.last_known_elr, &next.last_known_elr),
         directories: (before.directories != next.directories).then(|| next.directories.clone()),
+        // Replay drops those that have left the ELR.
+        klamm_unverified: next.unverified.iter().any(|id| !before.unverified.contains(id)).then(|| next.unverified.clone()),
         ..nothing.clone()
     };
     if before.leader != next.leader || is_bumped {

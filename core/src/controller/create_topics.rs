@@ -6,7 +6,7 @@ use super::draft::new_directory;
 use super::image::{Image, Resource};
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
-use super::{name, place, tiering};
+use super::{internal_topics, name, place, tiering};
 use crate::collections::{SortedMap, SortedSet};
 use crate::config::limits::{Limit, Limits};
 use crate::config::remote::Origin;
@@ -52,6 +52,11 @@ impl PartitionRoom {
 impl Planner<'_> {
     /// Plans the topics that are sound; the others are refused one by one.
     pub fn create_topics(&mut self, request: &CreateTopicsRequest) -> Plan<CreateTopicsResponse> {
+        self.create_topics_with(request, self.image.brokers().len())
+    }
+
+    /// The same, with the defaults for a cluster of so many brokers, which need not all have registered yet.
+    pub(crate) fn create_topics_with(&mut self, request: &CreateTopicsRequest, brokers: usize) -> Plan<CreateTopicsResponse> {
         let mut records = Vec::new();
         let mut topics = Vec::new();
         let too_many = wanted_partitions(request, self.config.num_partitions) > PARTITIONS_MAX;
@@ -62,7 +67,7 @@ impl Planner<'_> {
             let result = if too_many {
                 Err(Refusal::new(ErrorCode::POLICY_VIOLATION, "Excessively large number of partitions per request."))
             } else {
-                self.create_topic(asked, &mut taken, &mut room, &mut records)
+                self.create_topic(asked, brokers, &mut taken, &mut room, &mut records)
             };
             topics.push(result.unwrap_or_else(|refusal| refused(&asked.name, refusal)));
         }
@@ -78,13 +83,15 @@ impl Planner<'_> {
     fn create_topic(
         &mut self,
         asked: &CreatableTopic,
+        brokers: usize,
         taken: &mut BTreeMap<String, String>,
         room: &mut PartitionRoom,
         records: &mut Vec<Record>,
     ) -> Result<CreatableTopicResult, Refusal> {
         self.judge_name(&asked.name, taken)?;
-        let (own, origin) = self.judge_settings(asked)?;
-        let replicas = if asked.assignments.is_empty() { self.place_new(asked)? } else { self.judge_assignments(asked)? };
+        let (mut own, origin) = self.judge_settings(asked)?;
+        let replicas = if asked.assignments.is_empty() { self.place_new(asked, brokers)? } else { self.judge_assignments(asked)? };
+        self.add_default_min_isr(&mut own, replicas[0].len());
         // Groups and transactions must work in a cluster that is at its limit.
         if !name::is_internal(&asked.name) {
             room.take(replicas.len())?;
@@ -139,14 +146,24 @@ impl Planner<'_> {
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
         }
         let mut own: Properties = asked.configs.iter().filter_map(|c| Some((c.name.clone(), c.value.clone()?))).collect();
+        // The lost cluster ran with the configs of a restored topic, even if they do not fit each other or the defaults.
+        let is_restored = own.contains_key(crate::config::remote::ORIGIN);
         let origin = tiering::take_origin(&mut own)?;
-        topic::validate_values(&own, self.image.layers(self.config)).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))?;
-        self.check_tiering(&asked.name, &own)?;
-        self.judge_flushes(&Properties::new(), &own).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))?;
+        for (key, value) in internal_topics::required_configs(&asked.name) {
+            own.entry((*key).to_owned()).or_insert((*value).to_owned());
+        }
+        let invalid = |why| Refusal::new(ErrorCode::INVALID_CONFIG, why);
+        topic::validate_keys(&own).map_err(invalid)?;
+        if !is_restored {
+            topic::validate_lags(&own, self.image.layers(self.config)).map_err(invalid)?;
+            self.judge_flushes(&Properties::new(), &own).map_err(invalid)?;
+        }
+        self.check_tiering(&asked.name, is_restored.then_some(&own), &own)?;
+        self.check_internal_configs(&asked.name, &own)?;
         Ok((own, origin))
     }
 
-    fn place_new(&mut self, asked: &CreatableTopic) -> Result<Vec<Vec<BrokerId>>, Refusal> {
+    fn place_new(&mut self, asked: &CreatableTopic, brokers: usize) -> Result<Vec<Vec<BrokerId>>, Refusal> {
         if asked.replication_factor < -1 || asked.replication_factor == 0 {
             let words = "Replication factor must be larger than 0, or -1 to use the default value.";
             return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, words));
@@ -155,10 +172,13 @@ impl Planner<'_> {
             return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, "Number of partitions was set to an invalid non-positive value."));
         }
         let partitions = if asked.num_partitions == -1 { self.config.num_partitions } else { asked.num_partitions };
-        let factor = if asked.replication_factor == -1 { self.config.replication_factor } else { asked.replication_factor };
+        let factor = if asked.replication_factor == -1 { self.default_replication_factor(brokers) } else { asked.replication_factor };
         let partitions = usize::try_from(partitions).expect("positive");
         place::place(self.image, partitions, factor, self.rng).map_err(|why| {
-            let words = format!("Unable to replicate the partition {factor} time(s): {why}");
+            let mut words = format!("Unable to replicate the partition {factor} time(s): {why}");
+            if asked.replication_factor == -1 && factor > 1 {
+                words.push_str(" Start the other brokers, or set a lower default.replication.factor on the controllers.");
+            }
             Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, words)
         })
     }

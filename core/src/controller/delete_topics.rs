@@ -68,7 +68,8 @@ impl Planner<'_> {
     }
 
     fn find_deletable(&self, version: i16, asked: &Asked, is_twice: bool) -> Result<(String, Uuid), Refusal> {
-        if !self.config.delete_topics {
+        let key = crate::config::broker::key("delete.topic.enable").expect("the key is in the table");
+        if self.image.layers(self.config).of(key).0.as_deref() != Some("true") {
             return Err(match version {
                 ..3 => Refusal::new(ErrorCode::INVALID_REQUEST, "Topic deletion is disabled."),
                 _ => Refusal::new(ErrorCode::TOPIC_DELETION_DISABLED, "Topic deletion is disabled."),
@@ -84,7 +85,10 @@ impl Planner<'_> {
             Asked::Id(id) => (self.image.topic_by_id(*id), ErrorCode::UNKNOWN_TOPIC_ID),
         };
         match topic {
-            Some(topic) => Ok((topic.name.to_string(), topic.id)),
+            Some(topic) => {
+                self.protect_internal_topic(&topic.name, "Deleting it would erase the state of all its groups or transactions")?;
+                Ok((topic.name.to_string(), topic.id))
+            }
             None if unknown == ErrorCode::UNKNOWN_TOPIC_ID => Err(Refusal::new(unknown, "This server does not host this topic ID.")),
             None => Err(Refusal::new(unknown, "This server does not host this topic-partition.")),
         }

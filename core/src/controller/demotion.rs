@@ -25,7 +25,6 @@ const WARM_UP: Duration = Duration::from_millis(500);
 
 /// The health of a log directory that is online, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum DirCondition {
     /// None of the others.
     #[default]

@@ -69,7 +69,9 @@ fn assign(draft: &mut Draft<'_>, teller: &Teller, dir: Uuid, id: PartitionId) ->
         let may_lead = |other: &BrokerId| *other != broker && draft.broker(*other).is_some_and(|b| b.may_lead(partition.directory(*other)));
         let leads_nothing = dir == directory::UNOPENED && partition.leader == Some(broker);
         let any_will_do = election == Election::Unclean && leads_nothing && partition.replicas.iter().any(may_lead);
-        if !partition.can_spare(broker, draft.image().brokers()) && !any_will_do {
+        // A replica without a log must not keep the election by log length from beginning.
+        let yields_to_former = !teller.kept.contains(&id) && partition.has_only_former_members(broker);
+        if !partition.can_spare(broker, draft.image().brokers()) && !any_will_do && !yields_to_former {
             return Err(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE);
         }
         // As a follower it goes on counting for the minimum, and what is bad in it is read from another one. It decides so itself: a log that cannot

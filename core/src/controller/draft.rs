@@ -120,12 +120,35 @@ impl<'a> Draft<'a> {
         self.push_change(id, record);
     }
 
-    /// Makes `leader` the leader of a partition that has none, whatever its log holds.
-    pub(super) fn elect_uncleanly(&mut self, id: PartitionId, leader: BrokerId) -> bool {
-        let Some(target) = self.partition(id).map(|partition| Target { election: Election::Unclean, ..Target::of(partition) }) else {
-            return false;
-        };
+    /// Makes `leader` the leader of a partition that has none, whatever its log holds. Unless it `is_compared` with all logs that could be more
+    /// complete, the other replicas give up the committed records that it lacks.
+    pub(super) fn elect_uncleanly(&mut self, id: PartitionId, leader: BrokerId, is_compared: bool) -> bool {
+        let Some(partition) = self.partition(id) else { return false };
+        let target = Target { election: Election::Unclean, is_compared, ..Target::of(partition) };
         self.change_and_elect(id, target, Some(leader))
+    }
+
+    /// Makes `leader` the only eligible replica, because it has committed records that the current leader and its followers lack.
+    pub(super) fn replace_leader(&mut self, id: PartitionId, leader: BrokerId) {
+        let none = self.image.has_elr().then(Vec::new);
+        let record = PartitionChangeRecord {
+            partition_id: id.index,
+            topic_id: id.topic,
+            leader,
+            isr: Some(vec![leader]),
+            eligible_leader_replicas: none.clone(),
+            last_known_elr: none,
+            leader_recovery_state: 0,
+            ..Default::default()
+        };
+        self.push_change(id, record);
+    }
+
+    /// Begins a leader epoch in which the followers give up the committed records that `leader` lacks.
+    pub(super) fn force_leader(&mut self, id: PartitionId, leader: BrokerId) {
+        let record =
+            PartitionChangeRecord { partition_id: id.index, topic_id: id.topic, leader, klamm_is_forced: true, ..Default::default() };
+        self.push_change(id, record);
     }
 
     fn least_min_isr(&self, target: &Target) -> usize {

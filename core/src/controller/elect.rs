@@ -56,11 +56,15 @@ fn elect(draft: &mut Draft<'_>, ends: &LogEnds, topic: &str, index: PartitionInd
             (leader.is_none(), Refusal::plain(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE))
         }
     };
+    if let Some(leader) = leader.filter(|_| election == Election::Unclean && ends.has_fork(draft.image(), id)) {
+        draft.force_leader(id, leader);
+        return Ok(());
+    }
     if !is_needed {
         return Err(Refusal::new(ErrorCode::ELECTION_NOT_NEEDED, "Leader election not needed for topic partition."));
     }
     let target = Target { election, ..Target::of(partition) };
-    if election != Election::Unclean || ends.elect_longest(draft, id).is_none() {
+    if election != Election::Unclean || ends.force_longest(draft, id).is_none() {
         draft.change(id, target);
     }
     let elected = draft.partition(id).and_then(|partition| partition.leader);

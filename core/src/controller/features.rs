@@ -38,7 +38,7 @@ pub const PRESERVED: &[(&str, i16, i16)] = &[];
 
 /// The features that brokers and controllers announce when they register.
 pub(crate) fn announced() -> impl Iterator<Item = &'static (&'static str, i16, i16)> {
-    SUPPORTED.iter().chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS, SECURITY_CONFIGS, TIERED_STORAGE])
+    SUPPORTED.iter().chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS, SECURITY_CONFIGS, TIERED_STORAGE, LOG_CONFLICTS])
 }
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker commits nothing while the ELR is not empty, and
@@ -58,8 +58,14 @@ pub(crate) const SECURITY_CONFIGS: (&str, i16, i16) = ("klamm.security.configs",
 /// Announced like `SECURITY_RECORDS`: as the active controller, the node keeps the hidden configs of tiered topics.
 pub(crate) const TIERED_STORAGE: (&str, i16, i16) = ("klamm.tiered.storage", 0, 1);
 
+/// Announced like `SECURITY_RECORDS`: the node takes part in resolving conflicts between the logs of replicas (docs/adr/0027).
+pub(crate) const LOG_CONFLICTS: (&str, i16, i16) = ("klamm.log.conflicts", 0, 1);
+
 /// Announced in a broker's registration, and never finalized: as leader, the broker answers FetchSnapshot with a partition's producer state.
 pub(crate) const PRODUCER_SNAPSHOTS: (&str, i16, i16) = ("klamm.producer.snapshots", 0, 1);
+
+/// Announced in a broker's registration, and never finalized: as leader, the broker confirms the handovers that the controller requests (docs/adr/0031).
+pub(crate) const HANDOVER: (&str, i16, i16) = ("klamm.handover", 0, 1);
 
 /// Announced in a broker's registration, and never finalized. Earlier releases announce `share.version` without serving share groups.
 pub(crate) const SHARE_GROUPS: (&str, i16, i16) = ("klamm.share.groups", 0, 1);

@@ -68,6 +68,12 @@ impl Draft<'_> {
         self.aim(in_sync, |_, target| target.without(broker));
     }
 
+    /// Like [`Self::leave`], for a broker that has started without a clean shutdown. A copy of a running broker's disk looks the same.
+    pub(super) fn leave_after_crash(&mut self, broker: BrokerId) {
+        let eligible = self.assigned(broker, |partition| partition.isr.contains(&broker) || partition.elr.contains(&broker));
+        self.aim(eligible, |_, target| Target { crashed: Some(broker), ..target.without(broker) });
+    }
+
     /// A broker that may have lost records leaves every ISR and ELR.
     pub(super) fn lose(&mut self, broker: BrokerId) {
         self.lose_what(broker, |_| true);

@@ -39,6 +39,7 @@ impl Planner<'_> {
             return Err(Refusal::plain(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         };
         let more = judge_count(topic, asked.count)?;
+        self.protect_internal_topic(&topic.name, "With more partitions, its coordinators would no longer find the state that it holds")?;
         let planned = i64::try_from(records.len()).expect("bounded by the request");
         if planned + i64::try_from(more).expect("from an i32") > PARTITIONS_MAX {
             let words = "Excessively large number of partitions per request.";

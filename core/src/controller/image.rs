@@ -11,6 +11,7 @@ use crate::id::{BrokerId, PartitionIndex, ProducerId, Uuid};
 use crate::mutant;
 use crate::partition::PartitionId;
 use crate::security::Security;
+use crate::wire::api::broker_heartbeat::KlammHandover;
 use crate::wire::records::metadata::{
     BrokerRegistrationChangeRecord, ConfigRecord, PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord, RegisterControllerRecord,
     TopicRecord, UnregisterBrokerRecord,
@@ -97,6 +98,11 @@ pub enum Change {
     Configured {
         /// Of what.
         resource: Resource,
+    },
+    /// The controller is about to replace these leaders, and waits for their handovers.
+    HandoversRequested {
+        /// Each partition and its leader epoch.
+        leaderships: Vec<KlammHandover>,
     },
     /// Something else: brokers, features, producer ids.
     Other,
@@ -252,6 +258,12 @@ impl Image {
         &self.security
     }
 
+    /// Whether the cluster has any ACL.
+    #[must_use]
+    pub fn has_acls(&self) -> bool {
+        self.security.acls().iter().len() > 0
+    }
+
     /// The metadata of features that klamm does not serve.
     #[must_use]
     pub fn preserved(&self) -> &Preserved {
@@ -268,7 +280,7 @@ impl Image {
     #[must_use]
     pub fn layers<'a>(&'a self, config: &'a BrokerConfig) -> Layers<'a> {
         Layers {
-            broker: self.properties(&Resource::broker(config.id)),
+            broker: config.overrides.as_ref().unwrap_or_else(|| self.properties(&Resource::broker(config.id))),
             cluster: self.properties(&Resource::all_brokers()),
             fixed: &config.fixed,
         }
@@ -321,6 +333,9 @@ impl Image {
             Record::UnfenceBroker(record) => self.fence(record.id, record.epoch, false),
             Record::ClearElr(record) => Ok(self.clear_elr(&record.topic_name)),
             Record::RegisterController(record) => Ok(self.register_controller(record)),
+            Record::NoOp(record) if !record.klamm_handovers.is_empty() => {
+                Ok(Change::HandoversRequested { leaderships: record.klamm_handovers.clone() })
+            }
             // `Controller::commit` holds back the records of a transaction until it has ended.
             Record::NoOp(_) | Record::BeginTransaction(_) | Record::EndTransaction(_) | Record::AbortTransaction(_) => Ok(Change::Other),
         }

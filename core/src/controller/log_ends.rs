@@ -3,6 +3,9 @@
 //! A replica that restarts uncleanly moves from the ISR or ELR to the last known ELR. If one of its members has lost nothing, the longest log has
 //! every committed record. So the election waits until all of them have reported where their logs end. It can do without one whose log is
 //! unreadable, if `min.insync.replicas` others have reported. A repaired log yields to one that may be complete.
+//!
+//! A member of the ELR that has crashed may be running on an old copy of its disk. It is elected once a second member has reported, and only if its
+//! log is the longer one. A follower that has committed records which its leader lacks reports that too (docs/adr/0027).
 
 use super::draft::Draft;
 use super::features::LOG_END_REPORTS;
@@ -12,7 +15,7 @@ use crate::collections::SortedMap;
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::partition::PartitionId;
 
-/// The end of a replica's log. It cannot change while its partition has no leader.
+/// The end of a replica's log. It cannot change while its partition has no leader, or while it has a conflict with the leader's.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogEnd {
     pub(crate) partition: PartitionId,
@@ -26,6 +29,17 @@ pub(crate) struct LogEnd {
     /// `Offset::UNKNOWN` if the log is offline.
     pub(crate) offset: Offset,
     pub(crate) defect: Option<LogDefect>,
+    /// `None` if the partition has no leader.
+    pub(crate) conflict: Option<Conflict>,
+}
+
+/// How a follower's log relates to that of a leader which lacks some of its committed records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Conflict {
+    /// The follower has all that the leader had when it was elected, and the leader has committed nothing since.
+    LeaderIsBehind = 1,
+    /// The leader has other records at those offsets, which may be committed too.
+    Forked = 2,
 }
 
 /// Why a log lacks records before its end.
@@ -49,13 +63,13 @@ impl LogEnd {
 
     fn is_current(&self, image: &Image) -> bool {
         let Some((state, broker)) = image.partition(self.partition).zip(image.brokers().get(&self.broker)) else { return false };
-        state.leader.is_none()
+        state.leader.is_some() == self.conflict.is_some()
             && state.replicas.contains(&self.broker)
             && (state.leader_epoch, broker.incarnation) == (self.leader_epoch, self.incarnation)
     }
 }
 
-/// The reports that the active controller has received: at most one for each replica of a partition without a leader.
+/// The reports that the active controller has received: at most one for each replica.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogEnds(SortedMap<(PartitionId, BrokerId), LogEnd>);
 
@@ -66,13 +80,38 @@ impl LogEnds {
         self.0.retain(|_, end| end.is_current(image));
         self.0.extend(reports.iter().filter(|end| end.is_current(image)).map(|end| ((end.partition, end.broker), *end)));
         let (mut draft, mut elected) = (Draft::new(planner), Vec::new());
-        for id in reports.iter().map(|end| end.partition) {
-            let min_isr = draft.min_isr(id.topic);
-            if draft.partition(id).is_some_and(|state| self.are_complete(image, id, state, min_isr)) {
-                elected.extend(self.elect_longest(&mut draft, id));
+        for report in reports.iter().filter(|end| end.is_current(image)) {
+            let (id, min_isr) = (report.partition, draft.min_isr(report.partition.topic));
+            // An earlier report may have led to an election.
+            let Some(state) = draft.partition(id).filter(|state| state.leader_epoch == report.leader_epoch) else { continue };
+            if report.conflict.is_some() {
+                if report.conflict == Some(Conflict::LeaderIsBehind) && self.candidates(image, id).any(|end| end.broker == report.broker) {
+                    draft.replace_leader(id, report.broker);
+                    elected.push(*report);
+                }
+            } else if self.can_verify_elr(image, id, state) {
+                let members = state.elr.clone();
+                elected.extend(self.elect_longest(&mut draft, id, &members, true));
+            } else if self.are_complete(image, id, state, min_isr) {
+                let replicas = state.replicas.clone();
+                elected.extend(self.elect_longest(&mut draft, id, &replicas, true));
             }
         }
         Plan { records: draft.finish(), response: elected }
+    }
+
+    /// Whether a follower has committed records that conflict with its leader's.
+    pub(super) fn has_fork(&self, image: &Image, id: PartitionId) -> bool {
+        let replicas = image.partition(id).map_or(&[][..], |state| &state.replicas);
+        let mut reports = replicas.iter().filter_map(|broker| self.0.get(&(id, *broker)));
+        reports.any(|end| end.is_current(image) && end.conflict == Some(Conflict::Forked))
+    }
+
+    /// Whether two members of the ELR have reported, or one has and the logs of all others are offline.
+    fn can_verify_elr(&self, image: &Image, id: PartitionId, state: &Partition) -> bool {
+        let readable = self.candidates(image, id).filter(|end| state.elr.contains(&end.broker)).count();
+        let reported = state.elr.iter().filter(|member| self.0.get(&(id, **member)).is_some_and(|end| end.is_current(image))).count();
+        state.isr.is_empty() && (readable >= 2 || (readable == 1 && reported == state.elr.len()))
     }
 
     /// Whether no replica is eligible, and the reports suffice to choose one.
@@ -107,8 +146,13 @@ impl LogEnds {
         self.candidates(image, end.partition).any(|other| end.yields_to(&other, state))
     }
 
-    /// Plans an unclean election of the longest log that has been reported, if there is one.
-    pub(super) fn elect_longest(&self, draft: &mut Draft<'_>, id: PartitionId) -> Option<LogEnd> {
+    /// Plans an operator's unclean election of the longest log that has been reported, if there is one.
+    pub(super) fn force_longest(&self, draft: &mut Draft<'_>, id: PartitionId) -> Option<LogEnd> {
+        let replicas = draft.partition(id)?.replicas.clone();
+        self.elect_longest(draft, id, &replicas, false)
+    }
+
+    fn elect_longest(&self, draft: &mut Draft<'_>, id: PartitionId, among: &[BrokerId], is_compared: bool) -> Option<LogEnd> {
         let (image, state) = (draft.image(), draft.partition(id).filter(|state| state.leader.is_none())?);
         // A log without an epoch is empty, and everything below its end was committed and deleted.
         let deleted = self.candidates(image, id).filter(|end| end.last_epoch.0 < 0).map(|end| end.offset).max();
@@ -117,8 +161,8 @@ impl LogEnds {
             (Some(end.offset) >= deleted, !yields, end.last_epoch, end.offset, is_member, end.defect != Some(LogDefect::Corrupt))
         };
         // The last of equal logs wins, which should be the preferred replica.
-        let longest = self.candidates(image, id).rev().max_by_key(rank)?;
-        draft.elect_uncleanly(id, longest.broker).then_some(longest)
+        let longest = self.candidates(image, id).rev().filter(|end| among.contains(&end.broker)).max_by_key(rank)?;
+        draft.elect_uncleanly(id, longest.broker, is_compared).then_some(longest)
     }
 
     /// The reported logs of the replicas that can lead, in the order of the assignment.

@@ -10,6 +10,7 @@
 //!
 //! `change.rs` computes every partition change; `fence.rs` applies a broker's state change to its partitions.
 
+mod agreement;
 pub mod alter_configs;
 pub mod balance;
 pub mod bootstrap;
@@ -27,11 +28,13 @@ pub mod fence;
 pub mod grow;
 pub mod image;
 mod index;
+mod internal_topics;
 pub mod isr;
 pub mod lists;
 pub mod liveness;
 mod log_ends;
 pub mod name;
+mod node_settings;
 pub mod partition;
 mod pending;
 pub mod place;
@@ -43,11 +46,13 @@ pub mod record;
 pub mod register;
 pub mod registration;
 mod repair;
+mod replication_defaults;
 pub mod resource;
 pub mod security;
 pub mod snapshot;
 mod tiering;
 
+pub use agreement::Agreement;
 pub use change::Election;
 pub use cordon::is_cordon;
 pub use demotion::DirCondition;
@@ -55,11 +60,13 @@ pub(crate) use demotion::{Demoted, Demotions, DirReport, HealthReport, SLOWER_BY
 pub use draft::directory;
 pub use image::{Change, Contradiction, Image};
 pub use liveness::Liveness;
-pub(crate) use log_ends::{LogDefect, LogEnd, LogEnds};
+pub(crate) use log_ends::{Conflict, LogDefect, LogEnd, LogEnds};
+pub(crate) use node_settings::NodeSettings;
 pub use pending::{CommitId, Committed, Controller};
 pub use plan::{Plan, Planner, Refusal};
 pub(crate) use program::is_kafka;
 pub use record::{Entry, Record};
+pub(crate) use replication_defaults::DEFAULT_REPLICAS;
 pub(crate) use tiering::bucket_feature;
 
 #[cfg(test)]

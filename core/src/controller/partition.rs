@@ -31,6 +31,10 @@ pub struct Partition {
     pub elr: Vec<BrokerId>,
     /// The last leader, when nobody is eligible any more.
     pub last_known_elr: Vec<BrokerId>,
+    /// The members of the ELR that have started without a clean shutdown since they left the ISR. Their disks could be old copies.
+    pub unverified: Vec<BrokerId>,
+    /// The last leader epoch whose election an operator has allowed to lose committed records, or -1.
+    pub forced_epoch: LeaderEpoch,
 }
 
 impl Partition {
@@ -47,6 +51,8 @@ impl Partition {
             directories: record.directories.clone(),
             elr: record.eligible_leader_replicas.clone().unwrap_or_default(),
             last_known_elr: record.last_known_elr.clone().unwrap_or_default(),
+            unverified: record.klamm_unverified.clone(),
+            forced_epoch: record.klamm_forced_epoch,
         }
     }
 
@@ -69,6 +75,12 @@ impl Partition {
         self.isr.iter().chain(&self.elr).any(|member| *member != broker)
     }
 
+    /// Whether no other replica than the one on `broker` is eligible, but one was until it started uncleanly.
+    #[must_use]
+    pub fn has_only_former_members(&self, broker: BrokerId) -> bool {
+        !self.is_held_by_others(broker) && self.last_known_elr.iter().any(|member| *member != broker)
+    }
+
     /// Whether the replica on `broker` can be given up: another one that holds all that is committed can lead at once. Whoever is away may have
     /// lost something, and says so only when it comes back.
     #[must_use]
@@ -81,6 +93,12 @@ impl Partition {
     pub fn can_lead(&self, broker: BrokerId, brokers: &BTreeMap<BrokerId, Registration>) -> bool {
         let holds = self.isr.contains(&broker) || self.elr.contains(&broker);
         holds && brokers.get(&broker).is_some_and(|known| known.may_lead(self.directory(broker)))
+    }
+
+    /// Whether `broker` can be elected from the ELR only once its log has been compared with that of another member.
+    #[must_use]
+    pub fn needs_comparison(&self, broker: BrokerId) -> bool {
+        self.unverified.contains(&broker) && self.elr.iter().any(|member| *member != broker)
     }
 
     /// Whether records could not be acknowledged without the replica on `broker`, while another one is on its way back already. `min`: what is
@@ -97,7 +115,7 @@ impl Partition {
     }
 
     /// The partition after `record`. A leader in the record means an election, even if it is the same one.
-    pub(super) fn changed(&self, record: &PartitionChangeRecord) -> Self {
+    pub(crate) fn changed(&self, record: &PartitionChangeRecord) -> Self {
         let mut next = self.clone();
         let set = |field: &mut Vec<BrokerId>, value: &Option<Vec<BrokerId>>| {
             if let Some(value) = value {
@@ -110,12 +128,17 @@ impl Partition {
         set(&mut next.adding, &record.adding_replicas);
         set(&mut next.elr, &record.eligible_leader_replicas);
         set(&mut next.last_known_elr, &record.last_known_elr);
+        set(&mut next.unverified, &record.klamm_unverified);
+        next.unverified.retain(|id| next.elr.contains(id));
         if let Some(directories) = &record.directories {
             next.directories.clone_from(directories);
         }
         if record.leader.0 != -2 {
             next.leader = Some(record.leader).filter(|leader| leader.0 >= 0);
             next.leader_epoch = LeaderEpoch(self.leader_epoch.0 + 1);
+        }
+        if record.klamm_is_forced {
+            next.forced_epoch = next.leader_epoch;
         }
         if record.leader_recovery_state != -1 {
             next.is_recovering = record.leader_recovery_state == 1;

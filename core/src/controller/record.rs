@@ -16,7 +16,6 @@ const BATCH_BYTES_MAX: usize = 64 << 20;
 
 /// A record of any kind. [`Record`] is exhaustive and has only the kinds of the first release.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Entry {
     /// Brokers, topics, configs and features.
     Cluster(Record),

@@ -29,7 +29,7 @@ impl Planner<'_> {
         }
         let mut draft = Draft::new(self);
         let existing = self.image.brokers().get(&request.broker_id);
-        let record = match existing.filter(|known| known.incarnation == request.incarnation_id) {
+        let mut record = match existing.filter(|known| known.incarnation == request.incarnation_id) {
             Some(same) => RegisterBrokerRecord {
                 broker_epoch: same.epoch,
                 fenced: same.is_fenced,
@@ -42,6 +42,8 @@ impl Planner<'_> {
                 RegisterBrokerRecord { broker_epoch: epoch, fenced: true, ..registration(request) }
             }
         };
+        let kept = self.image.kept_settings(request.broker_id, true, request.features.iter().map(|feature| feature.name.as_str()));
+        record.features.extend(kept.into_iter().map(|name| BrokerFeature { name, min_supported_version: 0, max_supported_version: 1 }));
         let broker_epoch = record.broker_epoch;
         draft.push(Record::RegisterBroker(record));
         Plan { records: draft.finish(), response: BrokerRegistrationResponse { broker_epoch, ..Default::default() } }
@@ -106,7 +108,9 @@ impl Planner<'_> {
 
     /// Plans a controller's registration: what it can work with, and where it is found.
     pub fn register_controller(&mut self, request: &ControllerRegistrationRequest) -> Plan<ControllerRegistrationResponse> {
-        let record = controller_registration(request);
+        let mut record = controller_registration(request);
+        let kept = self.image.kept_settings(request.controller_id, false, request.features.iter().map(|feature| feature.name.as_str()));
+        record.features.extend(kept.into_iter().map(|name| ControllerFeature { name, min_supported_version: 0, max_supported_version: 1 }));
         Plan { records: vec![Record::RegisterController(record)], response: ControllerRegistrationResponse::default() }
     }
 }
@@ -125,7 +129,11 @@ impl Draft<'_> {
                 probe!("a broker registers with other directories than before");
                 self.lose_untold(id);
             }
-            self.leave(id);
+            if request.klamm_has_crashed && !mutant!(OldCopyElected) {
+                self.leave_after_crash(id);
+            } else {
+                self.leave(id);
+            }
         } else {
             probe!("a broker registers that may have lost records");
             self.lose(id);

@@ -72,6 +72,7 @@ impl Image {
             partition.directories.fill(directory::MIGRATING);
             if partition.replicas.len() > 1 {
                 (partition.leader, partition.isr, partition.eligible_leader_replicas) = (BrokerId(-1), Vec::new(), None);
+                partition.klamm_unverified.clear();
                 partition.last_known_elr = Some(partition.replicas.clone());
             }
             records.push(Record::Partition(partition));

@@ -198,5 +198,7 @@ fn partition_record(topic: &Topic, index: PartitionIndex, partition: &super::ima
         directories: partition.directories.clone(),
         eligible_leader_replicas: some(&partition.elr),
         last_known_elr: some(&partition.last_known_elr),
+        klamm_unverified: partition.unverified.clone(),
+        klamm_forced_epoch: partition.forced_epoch,
     }
 }

@@ -96,15 +96,17 @@ impl Image {
 }
 
 impl Planner<'_> {
-    /// Checks the configs that a topic would have, without the hidden ones.
-    pub(super) fn check_tiering(&self, topic: &str, after: &Properties) -> Result<(), Refusal> {
+    /// Checks the configs that a topic would have, without the hidden ones. `stored` are those that it has been tiered with.
+    pub(super) fn check_tiering(&self, topic: &str, stored: Option<&Properties>, after: &Properties) -> Result<(), Refusal> {
         let (layers, was_tiered) = (self.image.layers(self.config), self.image.remote_id(topic).is_some());
         let enabling = match remote::is_enabled(after, layers) && !was_tiered {
             true if name::is_internal(topic) => Err("An internal topic cannot be tiered.".to_owned()),
             true => self.image.check_buckets(),
             false => Ok(()),
         };
-        enabling.and_then(|()| remote::validate(was_tiered, after, layers)).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
+        enabling
+            .and_then(|()| remote::validate(was_tiered, stored, after, layers))
+            .map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
     }
 
     /// Checks that no tiered topic would inherit compaction from these defaults.
@@ -160,6 +162,9 @@ impl Planner<'_> {
 pub(super) fn take_origin(own: &mut Properties) -> Result<Origin, Refusal> {
     let Some(text) = own.remove(ORIGIN) else { return Ok(Origin::Created) };
     let is_tiered = own.get(remote::ENABLE).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+    if !is_tiered && text == remote::RESTORED_UNTIERED {
+        return Ok(Origin::Created);
+    }
     let restored = Origin::parse(&text).filter(|origin| is_tiered && matches!(origin, Origin::Restored { .. }));
     restored.ok_or_else(|| Refusal::new(ErrorCode::INVALID_CONFIG, format!("{ORIGIN} is only for `klamm restore`.")))
 }

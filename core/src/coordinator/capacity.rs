@@ -118,6 +118,10 @@ impl Coordinator {
         self.limits = limits;
     }
 
+    pub(crate) fn set_offsets_retention(&mut self, retention: std::time::Duration) {
+        self.config.retention = retention;
+    }
+
     /// What each loaded shard uses of the limits.
     pub(crate) fn used(&self) -> impl Iterator<Item = (Limit, usize)> {
         self.slots.values().filter_map(|slot| if let Slot::Active(shard) = slot { Some(used_by(shard)) } else { None }).flatten()

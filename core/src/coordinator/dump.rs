@@ -2,18 +2,20 @@
 
 use super::consumers::consumer_events;
 use super::group::State;
-use super::kept::AnyGroup;
+use super::kept::{AnyGroup, Kept};
 use super::offsets::Offsets;
 use super::records::{self, Event};
 use super::{Coordinator, Slot, share, streams};
-use crate::id::{PartitionIndex, ProducerId};
+use crate::collections::SortedSet;
+use crate::id::{PartitionIndex, ProducerId, Uuid};
 use crate::wire::record::Payload;
 
 impl Coordinator {
-    /// The groups of a loaded shard, with their offsets. Those of open transactions are not among them.
-    pub(crate) fn offsets_in(&self, at: PartitionIndex) -> Option<Vec<(&str, &Offsets)>> {
+    /// The groups of a loaded shard, with their offsets and the topics of the share groups. Offsets of open transactions are not among them.
+    pub(crate) fn offsets_in(&self, at: PartitionIndex) -> Option<Vec<(&str, &Offsets, SortedSet<Uuid>)>> {
         let Slot::Active(shard) = self.slots.get(&at)? else { return None };
-        Some(shard.groups.iter().map(|(id, kept)| (&**id, &kept.offsets)).collect())
+        let shared = |kept: &Kept| kept.share().map(share::ShareGroup::topics).unwrap_or_default();
+        Some(shard.groups.iter().map(|(id, kept)| (&**id, &kept.offsets, shared(kept))).collect())
     }
 
     /// See `View::coordinator_records`.

@@ -30,7 +30,6 @@ mod streams;
 mod tests;
 mod transactional;
 
-pub use crate::compat::coordinator::Decision;
 pub use flights::Mark;
 pub use life::Rebuilt;
 pub(crate) use share::ShareTask;
@@ -194,6 +193,8 @@ pub struct Coordinator {
     slots: SortedMap<PartitionIndex, Slot>,
     /// Grows whenever topics change.
     topics_version: u64,
+    /// How far the true time may be before `Now::wall`.
+    uncertainty_ms: i64,
     held: SortedMap<u64, Held>,
     next_held: u64,
     next_run: u64,
@@ -215,6 +216,7 @@ impl Coordinator {
             rng: rng::stream(seed, "groups"),
             slots: SortedMap::new(),
             topics_version: 0,
+            uncertainty_ms: 0,
             held: SortedMap::new(),
             next_held: 0,
             next_run: 0,

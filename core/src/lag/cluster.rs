@@ -101,6 +101,8 @@ pub(super) struct Consumed {
     pub(super) is_read: bool,
     /// How often in a row an offset was told that was not read.
     pub(super) unread: u32,
+    /// Set once a member owns it without a commit in the window: since when it has had lag, or else the time of the last poll.
+    pub(super) uncommitted_since: Option<Timestamp>,
 }
 
 impl Consumed {
@@ -177,6 +179,19 @@ impl Cluster {
         start.map_or(committed, |start| start.max(committed))
     }
 
+    /// The next offset that a group will consume. Without a commit that is the log start, or an offset that the monitor has forgotten.
+    pub(super) fn position(&self, group: &str, part: &TopicPartition, consumed: &Consumed) -> Option<Offset> {
+        let forgotten = || self.forgotten.get(group).and_then(|offsets| offsets.get(part)).copied().unwrap_or(Offset::ZERO);
+        let committed = consumed.commits().last().map(|newest| newest.offset);
+        let offset = committed.or_else(|| consumed.uncommitted_since.map(|_| forgotten()))?;
+        Some(self.first_readable(part, offset))
+    }
+
+    /// The records from `position` to the end of the partition.
+    pub(super) fn lag_from(&self, part: &TopicPartition, position: Option<Offset>) -> u64 {
+        position.zip(self.recent_ends(part).last()).map_or(0, |(position, end)| lag(*end, position))
+    }
+
     /// A group committed. Nothing is made of it when it is too old, or the partition's end is not known yet.
     pub fn saw_commit(&mut self, now: Timestamp, group: &str, part: &TopicPartition, new: NewCommit) {
         let Some(watched) = self.topics.get(&part.topic) else { return };
@@ -193,6 +208,7 @@ impl Cluster {
             }
         }
         let consumed = parts.entry(part.partition).or_default();
+        consumed.uncommitted_since = None;
         let window = consumed.window.get_or_insert_with(|| Window::new(self.settings.intervals));
         if window.add(new, end, now, self.settings.min_distance) == Place::Newest {
             group.last_commit = Some(new.at);
@@ -203,6 +219,11 @@ impl Cluster {
     pub fn saw_owners(&mut self, group: &str, owners: &BTreeMap<TopicPartition, Owner>) {
         let group = self.groups.entry(group.to_owned()).or_default();
         group.parts.values_mut().flat_map(SortedMap::values_mut).for_each(|consumed| consumed.owner = None);
+        // Members that own nothing of a topic have unsubscribed from it. Without members, the group may have crashed.
+        let is_abandoned = |topic: &Topic| !owners.is_empty() && owners.keys().all(|part| part.topic != *topic);
+        for (_, parts) in group.parts.iter_mut().filter(|(topic, _)| is_abandoned(topic)) {
+            parts.values_mut().for_each(|consumed| consumed.uncommitted_since = None);
+        }
         for (part, owner) in owners {
             if self.topics.get(&part.topic).is_some_and(|watched| is_within(part.partition, watched.partitions)) {
                 group.parts.entry(part.topic.clone()).or_default().entry(part.partition).or_default().owner = Some(owner.clone());
@@ -250,8 +271,8 @@ impl Cluster {
         let lags: Vec<_> = self
             .groups
             .iter()
-            .filter(|(_, group)| group.last_commit.is_some())
-            .map(|(name, group)| (name, self.total_lag(group)))
+            .filter(|(name, group)| group.last_commit.is_some() || self.established_report(name, now).is_some())
+            .map(|(name, group)| (name, self.total_lag(name, group)))
             .collect();
         lags.into_iter().for_each(|(name, lag)| self.history.add(now, name, lag));
         let groups = &self.groups;
@@ -264,11 +285,9 @@ impl Cluster {
         self.history.points(group)
     }
 
-    fn total_lag(&self, group: &Group) -> u64 {
-        let behind = |(part, consumed): (TopicPartition, &Consumed)| {
-            Some(lag(*self.recent_ends(&part).last()?, self.first_readable(&part, consumed.commits().last()?.offset)))
-        };
-        group.parts().filter_map(behind).fold(0, u64::saturating_add)
+    fn total_lag(&self, name: &str, group: &Group) -> u64 {
+        let lags = group.parts().map(|(part, consumed)| self.lag_from(&part, self.position(name, &part, consumed)));
+        lags.fold(0, u64::saturating_add)
     }
 
     /// The topics.
@@ -283,12 +302,17 @@ impl Cluster {
         Some(self.topics.get(topic)?.ends.iter().filter_map(newest).collect())
     }
 
+    /// All groups, with or without commits.
+    pub fn all_groups(&self) -> impl Iterator<Item = &str> {
+        self.groups().chain(self.silent_groups())
+    }
+
     /// The groups that have committed.
     pub fn groups(&self) -> impl Iterator<Item = &str> {
         self.groups.iter().filter(|(_, group)| group.last_commit.is_some()).map(|(name, _)| name.as_str())
     }
 
-    /// The groups that exist and have never committed: their lag is what their consumers will make of it.
+    /// The groups that exist and have never committed.
     pub fn silent_groups(&self) -> impl Iterator<Item = &str> {
         let has_members = |group: &Group| group.parts.values().flat_map(SortedMap::values).any(|consumed| consumed.owner.is_some());
         let is_silent = move |(name, group): &(&String, &Group)| {

@@ -35,13 +35,13 @@ pub enum Status {
     NotFound = 0,
     /// All is well.
     Ok = 1,
-    /// Commits go forward, but the lag never falls; or records were deleted before they were consumed.
+    /// Commits go forward, but the lag never falls; records were deleted before they were consumed; or there is lag and no commit yet.
     Warn = 2,
     /// Of a group: at least one partition is stopped, stalled or rewound.
     Err = 3,
     /// Of a partition: nothing has been committed for longer than the window is wide.
     Stop = 4,
-    /// Of a partition: the same offset is committed again and again.
+    /// Of a partition: the same offset is committed again and again, or its owner has never committed.
     Stall = 5,
     /// Of a partition: the committed offset went back and has not come back since.
     Rewind = 6,

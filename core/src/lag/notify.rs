@@ -44,7 +44,8 @@ pub struct Notice {
 struct Incident {
     id: u64,
     start: Timestamp,
-    is_told: bool,
+    /// Its notices so far, without those that were not delivered.
+    notices: u64,
 }
 
 /// What one receiver knows of one group.
@@ -83,7 +84,7 @@ impl Notifier {
     pub fn judged(&mut self, now: Timestamp, group: &str, status: Status) -> Option<Notice> {
         let known = self.groups.entry(group.to_owned()).or_default();
         if status > Status::Ok && known.incident.is_none() {
-            known.incident = Some(Incident { id: self.next, start: now, is_told: false });
+            known.incident = Some(Incident { id: self.next, start: now, notices: 0 });
             known.reported_ok = None;
             self.next = self.next.wrapping_add(1);
         }
@@ -97,18 +98,18 @@ impl Notifier {
                 return Some(Notice { id: 0, start: now, is_close: false });
             };
             // Whoever was not told of the beginning is not told of the end.
-            let is_due = self.rules.send_close && over.is_told;
+            let is_due = self.rules.send_close && over.notices > 0;
             if is_due {
                 known.told = None;
             }
             return is_due.then_some(Notice { id: over.id, start: over.start, is_close: true });
         }
         let incident = known.incident.as_mut()?;
-        let is_repeated = self.rules.send_once && incident.is_told;
+        let is_repeated = self.rules.send_once && incident.notices > 0;
         if status < self.rules.threshold || is_repeated || self.rules.is_too_soon(known.told, now) {
             return None;
         }
-        incident.is_told = true;
+        incident.notices += 1;
         known.told = Some(now);
         Some(Notice { id: incident.id, start: incident.start, is_close: false })
     }
@@ -118,9 +119,9 @@ impl Notifier {
         let Some(known) = self.groups.get_mut(group) else { return };
         (known.told, known.reported_ok) = (None, None);
         if notice.is_close {
-            known.incident.get_or_insert(Incident { id: notice.id, start: notice.start, is_told: true });
+            known.incident.get_or_insert(Incident { id: notice.id, start: notice.start, notices: 1 });
         } else if let Some(incident) = &mut known.incident {
-            incident.is_told = false;
+            incident.notices = incident.notices.saturating_sub(1);
         }
     }
 
@@ -177,6 +178,15 @@ mod tests {
         notifier.untold("g", &close);
         assert_eq!(notifier.judged(Timestamp(3), "g", Status::Ok), Some(close));
         assert_eq!(notifier.judged(Timestamp(4), "g", Status::Ok), None);
+    }
+
+    #[test]
+    fn an_undelivered_reminder_does_not_cancel_the_close() {
+        let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
+        notifier.judged(Timestamp(0), "g", Status::Err);
+        let reminder = notifier.judged(Timestamp(60_000), "g", Status::Err).expect("the interval has passed");
+        notifier.untold("g", &reminder);
+        assert!(notifier.judged(Timestamp(61_000), "g", Status::Ok).is_some_and(|notice| notice.is_close));
     }
 
     #[test]

@@ -107,6 +107,22 @@ impl Cluster {
         if !forgotten.is_empty() {
             self.forgotten.insert(group.to_owned(), forgotten);
         }
+        self.mark_uncommitted(now, group);
+    }
+
+    /// Marks the partitions that a member owns without a commit. Only the coordinator's offsets show that there is none.
+    fn mark_uncommitted(&mut self, now: Timestamp, name: &str) {
+        let Some(group) = self.group(name) else { return };
+        let mut marks = Vec::new();
+        for (part, consumed) in group.parts().filter(|(_, consumed)| consumed.owner.is_some() && consumed.window.is_none()) {
+            let has_lag = self.lag_from(&part, self.position(name, &part, consumed)) > self.settings().allowed_lag;
+            marks.push((part, consumed.uncommitted_since.filter(|_| has_lag).unwrap_or(now)));
+        }
+        for (part, since) in marks {
+            if let Some(consumed) = self.group_mut(name).and_then(|group| group.consumed_mut(&part)) {
+                consumed.uncommitted_since = Some(since);
+            }
+        }
     }
 }
 
@@ -135,7 +151,8 @@ impl Group {
                 }
             }
         }
-        self.parts.retain(|_, parts| parts.values().any(|consumed| consumed.window.is_some() || consumed.owner.is_some()));
+        let is_used = |consumed: &Consumed| consumed.window.is_some() || consumed.owner.is_some() || consumed.uncommitted_since.is_some();
+        self.parts.retain(|_, parts| parts.values().any(is_used));
         if self.parts.values().flat_map(SortedMap::values).all(|consumed| consumed.window.is_none()) {
             self.last_commit = None;
         }

@@ -9,6 +9,9 @@ use crate::collections::SharedSort as _;
 use crate::time::Timestamp;
 use std::cmp::Reverse;
 
+/// How long a partition with lag may wait for its first commit before it counts as stalled or stopped.
+const FIRST_COMMIT_MS: i64 = 60_000;
+
 /// How one partition of a group does.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PartitionReport {
@@ -20,7 +23,7 @@ pub struct PartitionReport {
     pub status: Status,
     /// The commits in its window, in order; none where nothing was committed.
     pub commits: Vec<Commit>,
-    /// How many messages it is behind now; 0 where nothing was committed, as in Burrow. Deleted messages do not count.
+    /// How many messages it is behind now; 0 if it has neither a commit nor had an owner. Deleted messages do not count.
     pub current_lag: u64,
     /// How far it is behind in time.
     pub time_lag: Option<TimeLag>,
@@ -56,6 +59,20 @@ pub struct GroupReport {
 }
 
 impl GroupReport {
+    /// Sums up these partitions.
+    #[must_use]
+    pub fn of(mut partitions: Vec<PartitionReport>) -> Self {
+        // A stable sort: ties stay in the order of topics and partitions.
+        partitions.shared_sort_by_key(|partition| Reverse((partition.status, partition.current_lag)));
+        let full = partitions.iter().filter(|partition| partition.complete >= 1.0).count();
+        Self {
+            status: partitions.first().map_or(Status::Ok, |worst| worst.status.min(Status::Err)),
+            complete: if partitions.is_empty() { 0.0 } else { full as f32 / partitions.len() as f32 },
+            total_lag: partitions.iter().fold(0, |sum, partition| sum.saturating_add(partition.current_lag)),
+            partitions,
+        }
+    }
+
     /// The status of the worst partition, which says more than the group's.
     #[must_use]
     pub fn worst(&self) -> Status {
@@ -78,14 +95,20 @@ impl GroupReport {
 impl Cluster {
     /// Judges a group that has committed; `None` for any other.
     #[must_use]
-    pub fn report(&self, group: &str, now: Timestamp) -> Option<GroupReport> {
-        self.live_group(group, now).map(|group| self.judge_group(group, now))
+    pub fn report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
+        self.live_group(name, now).map(|group| self.judge_group(name, group, now))
     }
 
-    /// Judges a group that has never committed: it has the partitions that its members own, and nothing is known of their lag.
+    /// Judges a group that has never committed, by the partitions that its members own.
     #[must_use]
-    pub fn silent_report(&self, group: &str, now: Timestamp) -> Option<GroupReport> {
-        self.group(group).filter(|group| group.last_commit.is_none()).map(|group| self.judge_group(group, now))
+    pub fn silent_report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
+        self.group(name).filter(|group| group.last_commit.is_none()).map(|group| self.judge_group(name, group, now))
+    }
+
+    /// Judges a group that has committed, or whose first commit is overdue. Burrow's API and the notifiers know only those.
+    #[must_use]
+    pub fn established_report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
+        self.report(name, now).or_else(|| self.silent_report(name, now).filter(|report| report.status == Status::Err))
     }
 
     /// How many records of a partition were deleted, by retention or DeleteRecords, before the group had consumed them.
@@ -94,29 +117,27 @@ impl Cluster {
         partition.end().map_or(0, |commit| lag(self.first_readable(&partition.part, commit.offset), commit.offset))
     }
 
-    fn judge_group(&self, group: &Group, now: Timestamp) -> GroupReport {
-        let mut partitions = group.parts().map(|(part, consumed)| self.judge_partition(part, consumed, now)).collect::<Vec<_>>();
-        // A stable sort: ties stay in the order of topics and partitions.
-        partitions.shared_sort_by_key(|partition| Reverse((partition.status, partition.current_lag)));
-        let full = partitions.iter().filter(|partition| partition.complete >= 1.0).count();
-        GroupReport {
-            status: partitions.first().map_or(Status::Ok, |worst| worst.status.min(Status::Err)),
-            complete: if partitions.is_empty() { 0.0 } else { full as f32 / partitions.len() as f32 },
-            total_lag: partitions.iter().fold(0, |sum, partition| sum.saturating_add(partition.current_lag)),
-            partitions,
-        }
+    fn judge_group(&self, name: &str, group: &Group, now: Timestamp) -> GroupReport {
+        GroupReport::of(group.parts().map(|(part, consumed)| self.judge_partition(name, part, consumed, now)).collect())
     }
 
-    fn judge_partition(&self, part: TopicPartition, consumed: &Consumed, now: Timestamp) -> PartitionReport {
-        let (commits, ends) = (consumed.commits(), self.recent_ends(&part));
+    fn judge_partition(&self, group: &str, part: TopicPartition, consumed: &Consumed, now: Timestamp) -> PartitionReport {
+        let commits = consumed.commits();
         let complete = consumed.window.as_ref().map_or(0.0, Window::complete);
         let newest = commits.last().copied();
         let is_judged = newest.is_some() && complete >= self.settings().minimum_complete;
-        let position = newest.map(|newest| self.first_readable(&part, newest.offset));
-        let current_lag = position.zip(ends.last()).map_or(0, |(position, end)| lag(*end, position));
+        let position = self.position(group, &part, consumed);
+        let current_lag = self.lag_from(&part, position);
         let deleted = position.zip(newest).map_or(0, |(position, newest)| lag(position, newest.offset));
         let allowed_lag = self.settings().allowed_lag;
-        let status = if is_judged && current_lag > allowed_lag { judge(commits, ends, now, allowed_lag) } else { Status::Ok };
+        let status = match consumed.uncommitted_since {
+            _ if current_lag <= allowed_lag => Status::Ok,
+            Some(since) if now.0.saturating_sub(since.0) < FIRST_COMMIT_MS => Status::Warn,
+            Some(_) if consumed.owner.is_some() => Status::Stall,
+            Some(_) => Status::Stop,
+            None if is_judged => judge(commits, self.recent_ends(&part), now, allowed_lag),
+            None => Status::Ok,
+        };
         PartitionReport {
             owner: consumed.owner.clone(),
             // Deleted records are not lag, but losing them must not close an alert.

@@ -213,7 +213,7 @@ fn a_look_is_taken_in_whole() {
 }
 
 #[test]
-fn a_group_that_never_committed_is_seen_but_not_judged() {
+fn a_group_is_not_judged_before_its_offsets_are_known() {
     let mut cluster = cluster(&[100]);
     own(&mut cluster);
     assert_eq!((cluster.groups().count(), cluster.report(GROUP, at(1))), (0, None), "to Burrow it is none");
@@ -224,6 +224,60 @@ fn a_group_that_never_committed_is_seen_but_not_judged() {
     assert_eq!(only.owner.as_ref().map(|owner| owner.client_id.as_str()), Some("bill"));
     look(&mut cluster, 2, 100, 0);
     assert_eq!((cluster.groups().count(), cluster.silent_groups().count()), (1, 0));
+}
+
+/// A poll that finds no committed offset.
+fn look_without_commits(cluster: &mut Cluster, second: i64) -> (Status, u64) {
+    cluster.saw_offsets(at(second), GROUP, &[].into());
+    let report = cluster.silent_report(GROUP, at(second)).expect("it exists");
+    (report.worst(), report.total_lag)
+}
+
+#[test]
+fn a_member_that_never_commits_has_lag_and_stalls() {
+    let mut cluster = cluster_with(Settings { minimum_complete: 1.0, ..Settings::default() }, &[5000]);
+    cluster.saw_start(&words(0), Offset(1000));
+    own(&mut cluster);
+    assert_eq!(look_without_commits(&mut cluster, 1), (Status::Warn, 4000));
+    assert_eq!(cluster.established_report(GROUP, at(1)), None);
+    assert_eq!(look_without_commits(&mut cluster, 61), (Status::Stall, 4000));
+    assert_eq!(cluster.established_report(GROUP, at(61)).map(|report| report.status), Some(Status::Err));
+    disown(&mut cluster);
+    assert_eq!(look_without_commits(&mut cluster, 62), (Status::Stop, 4000), "a crash does not end the incident");
+    look(&mut cluster, 63, 5000, 5000);
+    assert_eq!((only(&cluster, 63).status, only(&cluster, 63).current_lag), (Status::Ok, 0));
+}
+
+#[test]
+fn the_wait_for_a_first_commit_begins_with_the_first_record() {
+    let mut cluster = cluster(&[0]);
+    own(&mut cluster);
+    assert_eq!([1, 100].map(|second| look_without_commits(&mut cluster, second)), [(Status::Ok, 0); 2]);
+    cluster.saw_end(at(110), &words(0), Offset(1));
+    assert_eq!(look_without_commits(&mut cluster, 110), (Status::Warn, 1));
+}
+
+#[test]
+fn a_partition_without_commits_is_not_hidden_by_the_others() {
+    let mut cluster = cluster(&[100, 100]);
+    own(&mut cluster);
+    for second in [1, 70] {
+        cluster.saw_offsets(at(second), GROUP, &[(words(1), Offset(100))].into());
+    }
+    let report = cluster.report(GROUP, at(70)).expect("it has committed");
+    assert_eq!((report.worst(), report.total_lag), (Status::Stall, 100));
+}
+
+#[test]
+fn a_member_that_is_stuck_for_longer_than_groups_are_kept_stays_stalled() {
+    let mut cluster = cluster(&[100]);
+    cluster.read_commit(at(700_000), GROUP, &words(0), Offset(40), at(1));
+    own(&mut cluster);
+    for second in [700_000, 700_060] {
+        look(&mut cluster, second, 100, 40);
+    }
+    let report = cluster.established_report(GROUP, at(700_060)).expect("it has a member");
+    assert_eq!((report.worst(), report.total_lag), (Status::Stall, 60));
 }
 
 #[test]

@@ -32,6 +32,7 @@ impl Log {
         self.raise_start(source.start, ops);
         self.copy_epochs(source, self.end, ops);
         self.learn_producers(&source.producers);
+        self.segments.copy_write_times(&source.segments);
     }
 
     /// Adds the leader epochs of `source` that start at or below `offset`.

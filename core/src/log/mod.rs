@@ -21,7 +21,6 @@ pub mod tail;
 pub mod transactions;
 
 use crate::collections::SortedMap;
-pub use crate::compat::log::Ops;
 use crate::config::{Durability, TopicConfig};
 use crate::id::{DirId, LeaderEpoch, LogId, Offset, Uuid};
 use crate::time::Timestamp;
@@ -245,12 +244,12 @@ impl Log {
         &self.segments
     }
 
-    /// Notes when segments without record timestamps were last written, by base offset.
-    pub(crate) fn note_write_times(&mut self, times: &[(Offset, Timestamp)]) {
-        times.iter().for_each(|(base, time)| self.segments.note_written(*base, *time));
+    /// Notes when segments were last written, by base offset, according to a clock that may have been `lag_ms` behind.
+    pub(crate) fn note_write_times(&mut self, times: &[(Offset, Timestamp)], lag_ms: i64) {
+        times.iter().for_each(|(base, time)| self.segments.note_written(*base, Timestamp(time.0.saturating_add(lag_ms))));
     }
 
-    /// Starts the retention period at `wall` for segments whose age is unknown.
+    /// Takes `wall` as the write time of the segments for which that is unknown.
     pub(crate) fn date_segments(&mut self, wall: Timestamp) {
         self.segments.date_unknown(wall);
     }
@@ -770,7 +769,8 @@ pub(crate) mod tests {
             max_timestamp: Timestamp(time),
             ..Segment::empty(Offset(base))
         };
-        let segments = Segments::new(vec![segment(0, 9, -1), segment(10, 0, -1), segment(20, 9, 5_000), segment(30, 9, 9_000)]);
+        let mut segments = Segments::new(vec![segment(0, 9, -1), segment(10, 0, -1), segment(20, 9, 5_000), segment(30, 9, 9_000)]);
+        segments.date_unknown(Timestamp(5_000));
         let from = |wall| segments.retained_from(Offset(0), Offset(99), &config, Timestamp(wall)).0;
         assert_eq!([from(6_000), from(6_001)], [0, 30]);
     }

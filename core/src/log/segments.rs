@@ -2,9 +2,24 @@
 
 use crate::collections::SortedMap;
 use crate::config::TopicConfig;
+use crate::config::topic::TimestampType;
 use crate::id::Offset;
+use crate::mutant;
 use crate::time::Timestamp;
 use crate::wire::batch::BatchHeader;
+
+/// A record is kept for this long after its append, whatever its timestamp, unless `retention.ms` is less.
+pub(crate) const APPEND_RETENTION_MS: i64 = 86_400_000;
+
+/// Whether `retention.ms` is over at `wall` for records whose largest timestamp is `newest`, and which had all been appended by `written`.
+pub(crate) fn has_expired(config: &TopicConfig, newest: Timestamp, written: Timestamp, wall: Timestamp) -> bool {
+    let Some(keep) = config.retention_ms else { return false };
+    let age = |time: Timestamp| wall.0.saturating_sub(time.0);
+    // Such a log append time came from a wrong clock, and would keep all later segments until then.
+    let is_misdated = config.timestamp_type == TimestampType::Append && age(newest) < -APPEND_RETENTION_MS;
+    let newest = if is_misdated { written } else { newest };
+    age(newest) > keep && (age(written) > keep.min(APPEND_RETENTION_MS) || mutant!(RetentionIgnoresAppend))
+}
 
 /// One segment of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -79,8 +94,8 @@ pub struct Segments {
     all: Vec<Segment>,
     /// Segments that end at or below here are forgotten, whoever may still know of them.
     gone: Offset,
-    /// When the segments without record timestamps were last written, by base offset. Retention goes by this time, as Kafka's goes by the file's.
-    written: SortedMap<Offset, Timestamp>,
+    /// When this replica last appended to each segment, by base offset. Entries of segments that compaction has joined to others stay.
+    write_times: SortedMap<Offset, Timestamp>,
     /// When this process first appended to the active segment, if that began without a timestamp.
     active_since: Option<Timestamp>,
 }
@@ -90,7 +105,7 @@ impl Segments {
     #[must_use]
     pub fn new(segments: Vec<Segment>) -> Self {
         assert!(!segments.is_empty(), "a log has at least its active segment");
-        Self { all: segments, gone: Offset::ZERO, written: SortedMap::new(), active_since: None }
+        Self { all: segments, gone: Offset::ZERO, write_times: SortedMap::new(), active_since: None }
     }
 
     /// All of them, oldest first.
@@ -116,39 +131,55 @@ impl Segments {
         if active.first_timestamp == Timestamp::NONE {
             self.active_since.get_or_insert(wall);
         }
-        if active.max_timestamp == Timestamp::NONE {
-            self.written.insert(active.base, wall);
-        }
+        self.note_written(active.base, wall);
     }
 
-    /// Notes when a segment was last written, unless that is known already.
+    /// Notes that a segment was written at `time`.
     pub(crate) fn note_written(&mut self, base: Offset, time: Timestamp) {
-        self.written.entry(base).or_insert(time);
+        let known = self.write_times.entry(base).or_insert(time);
+        *known = time.max(*known);
     }
 
-    /// Starts the retention period at `wall` for segments whose age is unknown, as after a truncation.
-    pub(crate) fn date_unknown(&mut self, wall: Timestamp) {
-        for at in (0..self.all.len()).rev() {
-            if self.all[at].bytes > 0 && self.last_time(at).is_none() {
-                self.written.insert(self.all[at].base, wall);
+    /// The times that `note_written` restores.
+    pub(crate) fn write_times(&self) -> impl Iterator<Item = (Offset, Timestamp)> {
+        self.write_times.iter().map(|(base, time)| (*base, *time))
+    }
+
+    /// Dates a copy by the segments of its source, so that a move does not delay retention.
+    pub(crate) fn copy_write_times(&mut self, source: &Self) {
+        for pair in self.all.windows(2) {
+            if let Some(time) = source.written_below(pair[1].base) {
+                self.write_times.insert(pair[0].base, time);
             }
         }
     }
 
-    /// The time from which the retention of the segment at index `at` is counted.
-    fn last_time(&self, at: usize) -> Option<Timestamp> {
-        let (segment, later) = (&self.all[at], &self.all[at + 1..]);
-        let is_set = |time: &Timestamp| *time != Timestamp::NONE;
+    /// Takes `wall` as the write time of the segments for which that is unknown, or in the future because a clock was ahead.
+    pub(crate) fn date_unknown(&mut self, wall: Timestamp) {
+        self.write_times.values_mut().for_each(|time| *time = wall.min(*time));
+        self.active_since = self.active_since.map(|since| since.min(wall));
+        for at in 0..self.all.len() {
+            if self.all[at].bytes > 0 && self.write_time(at).is_none() {
+                self.write_times.insert(self.all[at].base, wall);
+            }
+        }
+    }
+
+    /// A time by which all records below `end` had been appended.
+    pub(crate) fn written_below(&self, end: Offset) -> Option<Timestamp> {
+        self.write_time(self.all.partition_point(|segment| segment.base < end).saturating_sub(1))
+    }
+
+    fn write_time(&self, at: usize) -> Option<Timestamp> {
         // Compaction may have joined several segments into this one.
-        let end = later.first().map_or(Offset(i64::MAX), |next| next.base);
-        let written = || self.written.range(segment.base..end).map(|(_, time)| *time).max();
-        // A segment is at least as old as what was written after it.
-        let following = || later.iter().map(|next| next.first_timestamp).find(is_set);
-        Some(segment.max_timestamp).filter(is_set).or_else(written).or_else(following)
+        let end = self.all.get(at + 1).map_or(Offset(i64::MAX), |next| next.base);
+        self.write_times.range(self.all[at].base..end).map(|(_, time)| *time).max()
     }
 
     fn is_aged(&self, at: usize, config: &TopicConfig, wall: Timestamp) -> bool {
-        config.retention_ms.is_some_and(|keep| self.last_time(at).is_some_and(|time| wall.0.saturating_sub(time.0) > keep))
+        let Some(written) = self.write_time(at) else { return false };
+        let newest = self.all[at].max_timestamp;
+        has_expired(config, if newest == Timestamp::NONE { written } else { newest }, written, wall)
     }
 
     /// Whether the active segment began without a timestamp more than `segment.ms` ago. [`Segment::must_roll`] cannot tell its age.
@@ -219,7 +250,7 @@ impl Segments {
         self.gone = self.gone.max(below);
         let gone = self.all.windows(2).take_while(|pair| pair[1].base <= below).count();
         self.all.drain(..gone);
-        self.written = self.written.split_off(&self.all[0].base);
+        self.write_times = self.write_times.split_off(&self.all[0].base);
         gone > 0
     }
 
@@ -227,7 +258,12 @@ impl Segments {
     /// meanwhile stays so.
     pub fn replace(&mut self, cleaned: &[Segment], until: Offset) -> Vec<Offset> {
         let kept = self.all.partition_point(|segment| segment.base < until).min(self.all.len() - 1);
+        let times: Vec<_> = cleaned.iter().map(|segment| self.written_below(segment.base.plus(1))).collect();
         let old: Vec<Segment> = self.all.splice(..kept, cleaned.iter().copied().filter(|segment| segment.base < until)).collect();
+        // The records of one segment may now be in several.
+        for (segment, time) in cleaned.iter().filter(|segment| segment.base < until).zip(times) {
+            time.into_iter().for_each(|time| self.note_written(segment.base, time));
+        }
         self.discard(self.gone);
         let is_there = |base: Offset| self.all.binary_search_by_key(&base, |segment| segment.base).is_ok();
         old.into_iter().map(|segment| segment.base).filter(|base| !is_there(*base)).collect()

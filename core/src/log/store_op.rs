@@ -10,7 +10,6 @@ use bytes::Bytes;
 
 /// One operation. Names are relative to a log directory and never contain `..`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum StoreOp {
     /// Makes the folder `name` (Kafka's `topic-partition`) with an empty segment at offset 0, durably.
     Create {
@@ -94,7 +93,7 @@ pub enum StoreOp {
         /// Which.
         log: LogId,
     },
-    /// Finds the bytes of whole batches from the one that holds `from` up to `until`, within one segment.
+    /// Finds and verifies the bytes of whole batches from the one that holds `from` up to `until`, within one segment.
     Locate {
         /// Which.
         log: LogId,

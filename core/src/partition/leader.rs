@@ -5,6 +5,7 @@
 use crate::id::{LeaderEpoch, Offset};
 use crate::log::Log;
 use crate::mutant;
+use crate::partition::handover::Handover;
 use crate::partition::isr::Isr;
 use crate::partition::wait::Waits;
 use crate::request::Token;
@@ -37,7 +38,7 @@ pub struct Leader {
     pub epoch_start: Offset,
     /// Its log.
     pub log: Log,
-    /// Produce requests that wait for the local write (acks=1).
+    /// Produce requests that wait for the local write (acks=1), and during a handover for the successors.
     pub until_written: Waits<ProduceWait>,
     /// Produce requests that wait for the local sync, which makes their records readable (acks=1 with no other replica in sync).
     pub(crate) until_durable: Waits<ProduceWait>,
@@ -49,6 +50,9 @@ pub struct Leader {
     pub replica_fetches: BTreeSet<Token>,
     /// The rule that determines the high watermark.
     pub commit: Commit,
+    /// The end of the last append with acks=1. All records of earlier epochs count as such.
+    pub(crate) acks_one_end: Offset,
+    pub(crate) handover: Option<Handover>,
     high: Offset,
 }
 
@@ -75,6 +79,8 @@ impl Leader {
             fetches: BTreeSet::new(),
             replica_fetches: BTreeSet::new(),
             commit,
+            acks_one_end: log.end(),
+            handover: None,
             high,
             log,
         }

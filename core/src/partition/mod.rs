@@ -1,6 +1,7 @@
 //! A local replica of a partition: its role, and the state of that role.
 
 pub mod follower;
+pub(crate) mod handover;
 pub mod isr;
 pub mod leader;
 pub mod wait;

@@ -4,6 +4,7 @@ use super::calls::{Called, Kind};
 use super::replies::{self, News};
 use super::role::{Known, Role, Unattached};
 use super::round::Ask;
+use super::trust::Trust;
 use super::{Election, NO_EPOCH, Quorum, Replica, Tail};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, LeaderEpoch};
@@ -52,8 +53,8 @@ impl Quorum {
         let verdict = self.judge_candidate(now, body.voter_id, ask);
         let news = self.news();
         match verdict {
-            Ok(granted) => (replies::vote(&news, ErrorCode::NONE, granted), granted),
-            Err(error) => (replies::vote(&news, error, false), false),
+            Ok(granted) => (replies::vote(&news, ErrorCode::NONE, granted, self.trusts.own()), granted),
+            Err(error) => (replies::vote(&news, error, false, self.trusts.own()), false),
         }
     }
 
@@ -144,6 +145,9 @@ impl Quorum {
         if let Some(called) = self.calls.remove(&call) {
             let lacks_pre_vote = called.kind == Kind::Vote { pre: true }
                 && matches!(&outcome, Ok(Response::Vote(body)) if body.error_code == ErrorCode::UNSUPPORTED_VERSION);
+            if let Some(trust) = outcome.as_ref().ok().and_then(trust_of) {
+                self.trusts.set_peer(called.to, trust);
+            }
             match outcome.ok().as_ref().and_then(told) {
                 Some(told) => self.take_answer(now, call, called, told),
                 None if lacks_pre_vote && !mutant!(OldVoterRefuses) => self.on_pre_vote_unsupported(now, call, called.to),
@@ -197,6 +201,12 @@ impl Quorum {
         let wildcard = directory == crate::id::Uuid::ZERO || mutant!(WipedVotesTwice);
         voter.0 < 0 || (voter == self.config.me && (wildcard || directory == self.config.directory))
     }
+}
+
+fn trust_of(response: &Response) -> Option<Trust> {
+    let Response::Vote(body) = response else { return None };
+    let partition = body.topics.first()?.partitions.first()?;
+    Some(if partition.error_code == ErrorCode::INVALID_VOTER_KEY { Trust::Replaced } else { Trust::from_wire(partition.klamm_trust) })
 }
 
 /// What an answer tells; `None` for a refusal as a whole.

@@ -117,6 +117,7 @@ impl Quorum {
             last_offset_epoch: self.tail.epoch,
             last_offset: self.tail.end,
             pre_vote: pre,
+            ..Default::default()
         };
         Request::Vote(vote::VoteRequest {
             cluster_id: Some(self.config.cluster.clone()),

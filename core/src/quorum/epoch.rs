@@ -81,6 +81,10 @@ impl Quorum {
         let other = epoch == self.election.epoch && self.election.leader.is_some_and(|known| known != leader);
         if leader.0 < 0 || leader == self.config.me || other || epoch == NO_EPOCH {
             probe!("a second leader of an epoch spoke, or none");
+            // A voter has voted twice. This node could never follow in this epoch, and the response makes the sender give it up.
+            if other && leader != self.config.me && self.voters().get(leader).is_some() && epoch.0 < NO_EPOCH.0 - 1 {
+                self.take_up(now, LeaderEpoch(epoch.0 + 1), None, None);
+            }
             return Err(ErrorCode::INVALID_REQUEST);
         }
         self.learn(now, epoch, Some(leader), address);

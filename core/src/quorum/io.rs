@@ -49,7 +49,6 @@ pub struct Tail {
 
 /// Something to do, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Action {
     /// Make this durable, then call `saved(number)`. A newer one replaces an older one, so they must reach the disk in order.
     Save {

@@ -30,6 +30,7 @@ mod replies;
 mod role;
 mod round;
 mod startup;
+mod trust;
 mod turn;
 mod voters;
 
@@ -37,7 +38,6 @@ mod voters;
 #[expect(clippy::wildcard_enum_match_arm, reason = "of all the wire's messages, the quorum's are looked at")]
 mod tests;
 
-pub use crate::compat::quorum::Action;
 pub use election::{BadElection, Election};
 pub use io::{Config, Tail};
 pub use role::State;
@@ -77,6 +77,7 @@ pub struct Quorum {
     tail: Tail,
     /// The last epoch and end offset that the log had before it was dropped as corrupt.
     floor: (LeaderEpoch, Offset),
+    trusts: trust::Trusts,
     /// What this node knows to be committed.
     committed: Offset,
     rng: Rng,
@@ -111,6 +112,7 @@ impl Quorum {
             voters: SortedMap::from([(Offset::UNKNOWN, voters)]),
             tail,
             floor: Default::default(),
+            trusts: trust::Trusts::default(),
             committed: Offset::ZERO,
             rng,
             stopping: false,

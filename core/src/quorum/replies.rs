@@ -1,6 +1,7 @@
 //! Builds the quorum's responses, which always cover a single topic and partition.
 
 use super::role::Known;
+use super::trust::Trust;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex};
 use crate::protocol::Response;
@@ -34,13 +35,14 @@ pub(super) fn only<'a, T, P>(
     (name(topic) == TOPIC && index(partition) == PartitionIndex(0)).then_some(partition)
 }
 
-pub(super) fn vote(news: &News, error: ErrorCode, granted: bool) -> Response {
+pub(super) fn vote(news: &News, error: ErrorCode, granted: bool, trust: Trust) -> Response {
     let partition = vote::PartitionResult {
         partition_index: PartitionIndex(0),
         error_code: error,
         leader_id: news.id(),
         leader_epoch: news.epoch,
         vote_granted: granted,
+        klamm_trust: trust as i8,
     };
     let endpoint = |known: &Known| vote::NodeEndpoint { node_id: known.id, host: known.address.host.clone(), port: known.address.port };
     Response::Vote(vote::VoteResponse {

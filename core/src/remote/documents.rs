@@ -11,7 +11,6 @@ const VERSION: i64 = 1;
 
 /// A cluster's topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Catalog {
     /// The cluster id.
     pub cluster: String,
@@ -25,7 +24,6 @@ pub struct Catalog {
 
 /// A topic in a [`Catalog`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CatalogTopic {
     /// Its name.
     pub name: String,
@@ -41,7 +39,6 @@ pub struct CatalogTopic {
 
 /// A committed offset of a tiered partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GroupOffset {
     /// The group id.
     pub group: String,
@@ -53,6 +50,15 @@ pub struct GroupOffset {
     pub offset: Offset,
     /// What the client stored with it.
     pub metadata: String,
+}
+
+/// A topic that a share group reads. The group's positions are in the share coordinators, and are not in the bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharedTopic {
+    /// The group id.
+    pub group: String,
+    /// The topic's name. It need not be tiered.
+    pub topic: String,
 }
 
 impl Catalog {
@@ -96,10 +102,11 @@ impl Catalog {
 }
 
 impl GroupOffset {
-    pub(crate) fn encode_all(offsets: impl Iterator<Item = Self>) -> Bytes {
+    pub(crate) fn encode_all(offsets: impl Iterator<Item = Self>, shared: &[SharedTopic]) -> Bytes {
         let rows: Vec<Value> =
             offsets.map(|it| json!([it.group, it.topic.to_string(), it.partition.0, it.offset.0, it.metadata])).collect();
-        encode(&json!({"version": VERSION, "offsets": rows}))
+        let shared: Vec<Value> = shared.iter().map(|it| json!([it.group, it.topic])).collect();
+        encode(&json!({"version": VERSION, "offsets": rows, "share": shared}))
     }
 
     /// Reads the object of one partition of `__consumer_offsets`.
@@ -117,6 +124,17 @@ impl GroupOffset {
             })
         };
         decode(content, |it| it["offsets"].as_array()?.iter().map(row).collect())
+    }
+}
+
+impl SharedTopic {
+    /// Reads the same object as [`GroupOffset::decode_all`]. Those of earlier releases list none.
+    ///
+    /// # Errors
+    /// It is corrupt, or of a newer format.
+    pub fn decode_all(content: &[u8]) -> Result<Vec<Self>, String> {
+        let row = |it: &Value| Some(Self { group: text(&it[0])?, topic: text(&it[1])? });
+        decode(content, |it| it["share"].as_array().into_iter().flatten().map(row).collect())
     }
 }
 

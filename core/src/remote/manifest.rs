@@ -18,7 +18,6 @@ const SHORT: usize = 8;
 
 /// An entry of a manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct RemoteSegment {
     /// Its first offset.
     pub base: Offset,
@@ -326,7 +325,6 @@ pub struct ManifestLoader {
 
 /// What a [`ManifestLoader`] needs or has found.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum LoadStep {
     /// Perform this, and pass its outcome to the loader.
     Next(ManifestLoader, RemoteOp),

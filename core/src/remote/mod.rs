@@ -6,7 +6,7 @@ mod manifest;
 mod op;
 pub(crate) mod segment;
 
-pub use documents::{Catalog, CatalogTopic, GroupOffset};
+pub use documents::{Catalog, CatalogTopic, GroupOffset, SharedTopic};
 pub(crate) use manifest::Update;
 pub use manifest::{LoadStep, Manifest, ManifestLoader, RemoteSegment};
 pub use op::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};

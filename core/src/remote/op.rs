@@ -13,7 +13,6 @@ use std::ops::Range;
 
 /// One operation. Keys are relative to the bucket's URL, and their parts are separated by `/`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum RemoteOp {
     /// Writes a whole object atomically.
     Put {
@@ -74,7 +73,6 @@ pub type RemoteOutcome = Result<RemoteReply, RemoteFault>;
 
 /// The result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum RemoteReply {
     /// `Put`, `Delete`, `DeleteAll`, `Copy`
     Done,
@@ -108,7 +106,6 @@ impl RemoteReply {
 
 /// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum RemoteFault {
     /// The object to read or copy does not exist.
     NotFound,

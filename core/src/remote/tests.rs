@@ -322,7 +322,9 @@ fn a_catalog_is_read_back_unless_it_is_damaged() {
 fn group_offsets_are_read_back_unless_they_are_damaged() {
     let (group, metadata) = ("g\n/".to_owned(), "\0".to_owned());
     let offsets = vec![GroupOffset { group, topic: TOPIC, partition: PartitionIndex(1), offset: Offset(i64::MAX), metadata }];
-    let content = GroupOffset::encode_all(offsets.iter().cloned());
+    let shared = vec![super::SharedTopic { group: "workers".to_owned(), topic: "jobs".to_owned() }];
+    let content = GroupOffset::encode_all(offsets.iter().cloned(), &shared);
+    assert_eq!(super::SharedTopic::decode_all(&content), Ok(shared));
     assert_eq!(GroupOffset::decode_all(&content), Ok(offsets));
     assert!(damaged(&content).all(|content| GroupOffset::decode_all(&content).is_err()));
 }

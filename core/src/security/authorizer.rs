@@ -1,10 +1,10 @@
 //! Decides whether a principal may perform an operation, with the semantics of Kafka's `StandardAuthorizer` (KIP-801).
 
 use super::Identity;
-use super::acl::{Acl, Acls, EVERYONE, Entries, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use super::acl::{Acl, Acls, CLUSTER_NAME, EVERYONE, Entries, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use super::policy::{Policy, Registered};
 use crate::config::Properties;
 use crate::mutant;
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// The key that enables authorization.
@@ -16,42 +16,75 @@ pub const SUPER_USERS: &str = "super.users";
 /// The key that opens the resources to which no ACL applies.
 pub const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 
+/// Why a node refuses to serve, and what the operator can do.
+pub const MISSING_AUTHORIZER: &str = "the cluster has ACLs, but this node has no authorizer and would give every client full access. \
+    Set authorizer.class.name and super.users as on the other nodes. To turn ACLs off on purpose, remove all of them first \
+    (`klamm acl list`, `klamm acl remove`), and then set authorizer.class.name to an empty value on every node";
+
 /// The static part of authorization. The ACLs are in the metadata.
 #[derive(Clone, Debug, Default)]
 pub struct Authorizer {
-    is_enabled: bool,
-    super_users: BTreeSet<String>,
-    allows_by_default: bool,
+    /// Of this node's file.
+    own: Policy,
+    /// For everything else than the next.
+    agreed: Policy,
+    /// For `ClusterAction`, and for describing the cluster, which shows the operator where nodes disagree.
+    seconded: Policy,
 }
 
 impl Authorizer {
-    /// Reads a broker's properties. Any authorizer class enables authorization, so that an unsupported one never leaves a broker open.
+    /// Reads the properties of a node that knows no others.
     #[must_use]
     pub fn new(fixed: &Properties) -> Self {
-        let text = |key: &str| fixed.get(key).map_or("", |value| value.trim());
-        Self {
-            is_enabled: !text(AUTHORIZER).is_empty(),
-            super_users: text(SUPER_USERS).split(';').map(|user| user.trim().to_owned()).collect(),
-            allows_by_default: text(ALLOW_EVERYONE).eq_ignore_ascii_case("true"),
-        }
+        Self::in_cluster(Policy::new(fixed), &[], false)
     }
 
-    /// Whether an authorizer is configured.
+    pub(crate) fn in_cluster(own: Policy, registered: &Registered, has_acls: bool) -> Self {
+        Self { agreed: own.agreed(registered, has_acls), seconded: own.seconded(registered), own }
+    }
+
+    /// Whether requests are authorized, because this node or another has an authorizer.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        self.is_enabled
+        self.agreed.is_enabled()
+    }
+
+    /// Whether this node's own configuration has an authorizer.
+    #[must_use]
+    pub fn is_configured(&self) -> bool {
+        self.own.is_enabled()
     }
 
     /// Whether ACLs apply to this principal.
     #[must_use]
     pub fn restricts(&self, identity: &Identity) -> bool {
-        self.is_enabled && !self.super_users.contains(identity.principal())
+        self.agreed.restricts(identity)
+    }
+
+    /// Whether only the settings of other nodes keep this principal from acting as a node. `acls` is `None` until they are loaded.
+    pub(crate) fn is_node_by_own_file(&self, acls: Option<&Acls>, identity: &Identity) -> bool {
+        if !self.own.restricts(identity) {
+            return self.restricts(identity);
+        }
+        let is_allowed = |acls| Self::decide(&self.own, acls, identity, Operation::CLUSTER_ACTION, ResourceType::CLUSTER, CLUSTER_NAME);
+        self.own.allows_by_default() != self.agreed.allows_by_default() && acls.is_some_and(is_allowed)
     }
 
     /// Whether the operation is allowed. A denying ACL wins over all allowing ones.
     #[must_use]
     pub fn allows(&self, acls: &Acls, identity: &Identity, operation: Operation, resource: ResourceType, name: &str) -> bool {
-        if !self.restricts(identity) {
+        let is_seconded = resource == ResourceType::CLUSTER && [Operation::CLUSTER_ACTION, Operation::DESCRIBE].contains(&operation);
+        Self::decide(&self.agreed, acls, identity, operation, resource, name)
+            || (is_seconded && Self::decide(&self.seconded, acls, identity, operation, resource, name))
+    }
+
+    /// Whether the principal may remove a broker. The registered settings of that broker must not be able to prevent it.
+    pub(crate) fn allows_unregistering(&self, acls: &Acls, identity: &Identity) -> bool {
+        Self::decide(&self.seconded, acls, identity, Operation::ALTER, ResourceType::CLUSTER, CLUSTER_NAME)
+    }
+
+    fn decide(policy: &Policy, acls: &Acls, identity: &Identity, operation: Operation, resource: ResourceType, name: &str) -> bool {
+        if !policy.restricts(identity) {
             return true;
         }
         let (mut has_acls, mut is_allowed) = (false, false);
@@ -65,7 +98,17 @@ impl Authorizer {
                 }
             }
         }
-        if has_acls { is_allowed } else { self.allows_by_default }
+        if has_acls { is_allowed } else { policy.allows_by_default() }
+    }
+
+    /// Whether the principal may be allowed anything at all. Reads every ACL.
+    #[must_use]
+    pub fn allows_anything(&self, acls: &Acls, identity: &Identity) -> bool {
+        let resources = [ResourceType::TOPIC, ResourceType::GROUP, ResourceType::CLUSTER];
+        let mut own = resources.into_iter().flat_map(|resource| acls.of_type(resource)).flat_map(|entries| of_identity(entries, identity));
+        // No literal ACL has a NUL in its name, so this finds super users and `allow.everyone.if.no.acl.found`.
+        let is_open = |resource| self.allows(acls, identity, Operation::DESCRIBE, resource, "\0");
+        resources.into_iter().any(is_open) || own.any(|acl| acl.permission == Permission::ALLOW)
     }
 
     /// Whether there is any topic that the principal may write to (KIP-679). Reads every topic pattern once.
@@ -140,7 +183,8 @@ mod tests {
                 all.iter().any(|acl| acl.permission == permission && acl.principal != "User:b" && acl.host != "10.0.0.2" && covers(acl, operation))
             };
             let expected = if all.is_empty() { allows_by_default } else { has(Permission::ALLOW) && !has(Permission::DENY) };
-            let authorizer = Authorizer { is_enabled: true, super_users: BTreeSet::new(), allows_by_default };
+            let fixed = [(AUTHORIZER, STANDARD_AUTHORIZER.to_owned()), (ALLOW_EVERYONE, allows_by_default.to_string())];
+            let authorizer = Authorizer::new(&fixed.map(|(key, value)| (key.to_owned(), value)).into());
             let identity = Identity::user("a", [10, 0, 0, 1].into());
             prop_assert_eq!(authorizer.allows(&acls, &identity, operation, ResourceType::TOPIC, name), expected);
         }

@@ -5,13 +5,15 @@
 pub mod acl;
 mod authorizer;
 mod identity;
+mod policy;
 pub mod quota;
 pub mod sasl;
 pub mod scram;
 mod secret;
 mod state;
 
-pub use authorizer::{ALLOW_EVERYONE, AUTHORIZER, Authorizer, STANDARD_AUTHORIZER, SUPER_USERS};
+pub use authorizer::{ALLOW_EVERYONE, AUTHORIZER, Authorizer, MISSING_AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
 pub use identity::Identity;
+pub(crate) use policy::Policy;
 pub use secret::Secret;
 pub use state::Security;

@@ -133,6 +133,12 @@ impl Credential {
         self.iterations
     }
 
+    /// Whether it was made from this password. Takes milliseconds.
+    #[must_use]
+    pub fn has_password(&self, password: &Secret) -> bool {
+        *self == Self::new(self.scram, &self.scram.salt_password(password, &self.salt, self.iterations), &self.salt, self.iterations)
+    }
+
     /// The server's signature, if the client's proof is right.
     pub(super) fn verify(&self, proof: &[u8], transcript: &str) -> Option<Secret> {
         let signature = self.scram.hmac(&self.stored_key, transcript);

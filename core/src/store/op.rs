@@ -13,7 +13,6 @@ pub type Outcome = Result<Stored, StoreFault>;
 
 /// How an operation ended well.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Stored {
     /// `Create`, `Delete`, `Roll`, `Discard`, `Save`, `Remove`: nothing more to say.
     Done,

@@ -19,7 +19,6 @@ macro_rules! apis {
         // Each is explained in its file.
         #[allow(missing_docs)]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        #[non_exhaustive]
         pub enum ApiKey {
             $($api = $key,)*
         }
@@ -72,7 +71,6 @@ macro_rules! apis {
         /// A request's body.
         #[allow(missing_docs)]
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-        #[non_exhaustive]
         pub enum Request {
             $($api(variant!(api::$module::$request $(, $pointer)?)),)*
         }
@@ -102,7 +100,6 @@ macro_rules! apis {
         /// A response's body.
         #[allow(missing_docs)]
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-        #[non_exhaustive]
         pub enum Response {
             $($api(api::$module::$response),)*
         }

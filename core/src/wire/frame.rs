@@ -173,11 +173,6 @@ impl Writer {
         self.errors.push(code);
     }
 
-    /// The first error code that was written, or `NONE`.
-    pub(crate) fn first_error(&self) -> ErrorCode {
-        self.errors.first().copied().unwrap_or(ErrorCode::NONE)
-    }
-
     /// Bytes as they are.
     #[inline]
     pub fn put(&mut self, bytes: &[u8]) {
@@ -279,7 +274,7 @@ mod tests {
     #[test]
     fn large_bytes_and_regions_are_referenced_in_their_place() {
         let big = Bytes::from(vec![7; 5000]);
-        let region = Region { log: LogId(1), segment: Offset(0), version: 0, position: 9, len: 300 };
+        let region = Region { log: LogId(1), segment: Offset(0), version: 0, position: 9, len: 300, checksum: 0 };
         let mut w = Writer::new(FLEXIBLE);
         w.put(&[0; 4]);
         w.put(b"head");

@@ -14,6 +14,7 @@
 //!
 //! Names, versions and defaults are those of Kafka's schemas; `null`, `tag` and `default` stand in this order. Without `default` it is Rust's:
 //! zero, empty, or null (where Kafka's schema has an empty value instead, the table says `default Some(…)`).
+//! Fields named `klamm_…` are klamm's own. They have tags from 10000, which Kafka and older releases skip.
 //! A table knows neither its range of versions nor which are flexible: that is said once, in `apis!`.
 //!
 //! **A field that a version lacks is not written, whatever it holds.** Kafka refuses to write some of those (its fields that are not "ignorable").

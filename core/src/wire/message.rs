@@ -11,7 +11,6 @@ use crate::id::CorrelationId;
 
 /// What goes before a request's body.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct RequestHeader {
     /// Which API is asked.
     pub api: ApiKey,
@@ -33,7 +32,6 @@ impl RequestHeader {
 
 /// Why a frame is not a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Refused {
     /// No such API here: close.
     UnknownApi {

@@ -23,9 +23,6 @@ pub mod structure;
 pub mod value;
 pub mod work;
 
-pub use crate::compat::codec::{Refused, RequestHeader, decode_request, decode_response, encode_request, encode_response};
-pub use crate::compat::extension;
-pub use crate::compat::messages::{ApiKey, Request, Response};
 pub use frame::{Chunk, Frame, Records};
 pub use message::{decode_body, encode_body};
 pub use primitive::Malformed;

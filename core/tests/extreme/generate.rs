@@ -430,7 +430,6 @@ impl Generator {
                 r.transactional_id_pattern = Some(g.pick(&["txn", "(.*){1000}", "((a{1000}){1000}){1000}"]).to_owned());
                 g.list(&mut r.state_filters, |g, state| *state = g.name("Ongoing"));
             }
-            other => panic!("{:?} has no generator", other.api()),
         }
     }
 
@@ -446,7 +445,7 @@ const METADATA: &str = "__cluster_metadata";
 /// A request of `api` with default values.
 fn empty(api: ApiKey) -> Request {
     macro_rules! defaults {
-        ($($api:ident)*) => { match api { $(ApiKey::$api => Request::$api(Default::default()),)* other => panic!("{other:?} has no generator") } };
+        ($($api:ident)*) => { match api { $(ApiKey::$api => Request::$api(Default::default()),)* } };
     }
     defaults! {
         Produce Fetch ListOffsets Metadata OffsetCommit OffsetFetch FindCoordinator JoinGroup Heartbeat LeaveGroup SyncGroup

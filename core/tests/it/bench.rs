@@ -176,7 +176,7 @@ impl Bench {
                 Effect::Close { why, .. } => self.notes.push(format!("closed: {why}")),
                 Effect::Call { to, .. } => self.called.push(to),
                 Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } | Effect::HangUp { .. } => {}
-                other @ (Effect::Remote { .. } | _) => panic!("unhandled effect {other:?}"),
+                other @ Effect::Remote { .. } => panic!("unhandled effect {other:?}"),
             }
         }
         self.broker.check();
@@ -283,7 +283,6 @@ impl Bench {
             | StoreOp::Truncate { log, .. }
             | StoreOp::Reopen { log }
             | StoreOp::Delete { log, .. } => self.homes[log],
-            other => unreachable!("unhandled operation {other:?}"),
         }
     }
 
@@ -354,7 +353,6 @@ impl Bench {
             })),
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: 1 << 40 },
             StoreOp::Truncate { log, .. } | StoreOp::Reopen { log } => Stored::Reopened(Box::new(self.logs[&log].recovered(None))),
-            other => unreachable!("unhandled operation {other:?}"),
         }
     }
 
@@ -378,6 +376,11 @@ impl Bench {
         let correlation = self.send(conn, version, body);
         self.settle();
         self.answer(correlation).unwrap_or_else(|| panic!("no answer; notes: {:?}, halted: {:?}", self.notes, self.halted))
+    }
+
+    /// Moves only the wall clock.
+    pub(crate) fn step_clock(&mut self, ms: i64) {
+        self.now.wall.0 += ms;
     }
 
     /// Lets the wall clock and the other one go on, and the store do everything.

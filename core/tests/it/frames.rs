@@ -8,7 +8,6 @@ use std::path::Path;
 
 use bytes::Bytes;
 use klamm_core::protocol::{ApiKey, Refused, decode_request, decode_response, encode_request, encode_response};
-use klamm_core::wire;
 
 struct Captured {
     client: String,
@@ -67,19 +66,12 @@ fn read_and_written_again(c: &Captured) -> Option<&'static str> {
     let again = if c.request {
         let (header, body) = decode_request(c.frame.clone()).unwrap_or_else(|e| panic!("{what}: {e}"));
         assert_eq!((header.api, header.version), (api, version), "{what}");
-        let (released_header, released) = wire::decode_request(c.frame.clone()).expect("the released codec reads it too");
-        [encode_request(&header, &body), wire::encode_request(&released_header, &released)]
+        encode_request(&header, &body)
     } else {
         let (correlation, body) = decode_response(api, version, c.frame.clone()).unwrap_or_else(|e| panic!("{what}: {e:?}"));
-        // The released codec has the later APIs in envelopes.
-        let (key, number) =
-            wire::ApiKey::from_number(api.number()).map_or((wire::ApiKey::Envelope, !(api.number() * 64 + version)), |key| (key, version));
-        let (_, released) = wire::decode_response(key, number, c.frame.clone()).expect("the released codec reads it too");
-        [encode_response(correlation, version, &body), wire::encode_response(correlation, number, &released)]
+        encode_response(correlation, version, &body)
     };
-    for frame in again {
-        assert_eq!(frame.bytes().expect("nothing is in files")[4..], c.frame[..], "{what}");
-    }
+    assert_eq!(again.bytes().expect("nothing is in files")[4..], c.frame[..], "{what}");
     Some(api.name())
 }
 

@@ -28,7 +28,11 @@ fn find(bench: &mut Bench, version: i16, key_type: i8, keys: &[&str]) -> FindCoo
 
 /// A broker with `__consumer_offsets` and a topic `t` of two partitions.
 fn ready() -> Bench {
-    let mut bench = Bench::new(&[("group.initial.rebalance.delay.ms", "0"), ("offsets.topic.num.partitions", "3")]);
+    ready_with(&[])
+}
+
+fn ready_with(more: &[(&str, &str)]) -> Bench {
+    let mut bench = Bench::new(&[&[("group.initial.rebalance.delay.ms", "0"), ("offsets.topic.num.partitions", "3")], more].concat());
     find(&mut bench, 4, 0, &["g"]);
     create(&mut bench);
     bench
@@ -215,7 +219,7 @@ fn offsets_go_with_their_topic() {
 
 #[test]
 fn groups_begin_anew_when_their_topic_is_deleted() {
-    let mut bench = ready();
+    let mut bench = ready_with(&[("internal.topic.protection.enable", "false")]);
     let (member, generation) = stable(&mut bench);
     bench.ask(5, DeleteTopicsRequest { topic_names: vec!["__consumer_offsets".to_owned()], ..Default::default() });
     assert_eq!(heartbeat(&mut bench, &member, generation), E::NOT_COORDINATOR);

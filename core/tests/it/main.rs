@@ -2,6 +2,7 @@
 
 mod admin;
 mod bench;
+mod clocks;
 mod cluster;
 mod disk_space;
 mod frames;
@@ -16,6 +17,8 @@ mod produce_gate;
 mod replication;
 mod responses;
 mod security;
+mod sessions;
+mod settings;
 mod snapshots;
 #[expect(clippy::unwrap_used, reason = "a panic in a helper fails its test")]
 mod transactions;

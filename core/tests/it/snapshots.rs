@@ -97,16 +97,17 @@ fn a_snapshot_that_the_log_does_not_reach_takes_its_place() {
 
 #[test]
 fn time_alone_makes_a_snapshot_if_there_is_something_new() {
-    let mut bench = Bench::new(&[("metadata.log.max.snapshot.interval.ms", "5000")]);
+    let mut bench = Bench::new(&[("metadata.log.max.snapshot.interval.ms", "5000"), ("log.retention.check.interval.ms", "60000")]);
     create(&mut bench, "a");
     assert!(snapshots(&bench).is_empty());
     // In steps: a broker that is silent for long is fenced, which is something new.
     let wait = |bench: &mut Bench, seconds| (0..seconds).for_each(|_| bench.later(Duration::from_secs(1)));
-    // `log.retention.check.interval.ms` is five minutes.
-    wait(&mut bench, 300);
+    wait(&mut bench, 60);
     assert_eq!(snapshots(&bench).len(), 1);
-    wait(&mut bench, 600);
+    wait(&mut bench, 500);
     assert_eq!(snapshots(&bench).len(), 1, "there is nothing new");
+    wait(&mut bench, 120);
+    assert_eq!(snapshots(&bench).len(), 2, "the controller records the time after ten minutes");
 }
 
 fn piece(bench: &mut Bench, change: impl FnOnce(&mut FetchSnapshotRequest, &mut PartitionSnapshot)) -> PartitionSnapshotResult {

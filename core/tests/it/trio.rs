@@ -98,6 +98,13 @@ struct Member {
     tamper: Option<fn(&mut Response)>,
 }
 
+/// What a node's disks held at one time.
+#[derive(Default)]
+pub(crate) struct DiskCopy {
+    logs: BTreeMap<LogId, MemoryLog>,
+    saved: BTreeMap<(DirId, String), Bytes>,
+}
+
 type Slow = Box<dyn Fn(&StoreOp) -> bool>;
 
 /// The cluster and one client.
@@ -115,9 +122,11 @@ pub(crate) struct Trio {
     starved: BTreeSet<i32>,
     /// How often the next dead node's door still opens, and closes without a word.
     ajar: usize,
-    /// Passes an input to a broker, and returns its effects.
-    pub(crate) driver: fn(&mut Broker, Now, Input) -> Vec<Effect>,
+    /// A node that halts is noted and killed, and does not fail the test.
+    may_halt: bool,
     now: Now,
+    /// How far the wall clocks of nodes are ahead, in ms.
+    clock_errors: BTreeMap<i32, i64>,
     next: i32,
 }
 
@@ -184,11 +193,9 @@ impl Trio {
             lost: BTreeSet::new(),
             starved: BTreeSet::new(),
             ajar: 0,
-            driver: |broker, now, input| {
-                broker.handle_input(now, input);
-                std::iter::from_fn(|| broker.poll_effect()).collect()
-            },
+            may_halt: false,
             now: Now { at: Instant(1), wall: Timestamp(1_000_000) },
+            clock_errors: BTreeMap::new(),
             next: 0,
         };
         NODES.iter().for_each(|node| trio.start(*node));
@@ -207,6 +214,23 @@ impl Trio {
     /// The process starts over what lies on its disk.
     pub(crate) fn start(&mut self, node: i32) {
         self.start_with(node, &DIRS);
+    }
+
+    /// The node restarts with another file.
+    pub(crate) fn restart_with(&mut self, node: i32, fixed: &[(&str, &str)]) {
+        self.kill(node);
+        self.member(node).config = config(node, fixed);
+        self.start(node);
+        self.pass(Duration::from_secs(20));
+    }
+
+    pub(crate) fn is_up(&self, node: i32) -> bool {
+        self.members[&node].broker.is_some()
+    }
+
+    /// A client of the node's current process is this user.
+    pub(crate) fn name_client(&mut self, client: u64, node: i32, user: &str) {
+        self.member(node).broker.as_mut().expect("it is up").set_certificate_name(ConnId(client), user);
     }
 
     /// The process starts, and the directory of its topics cannot be opened.
@@ -238,10 +262,10 @@ impl Trio {
         let mut broker = Broker::new(config, member.seed, RecoveredNode { dirs, offline });
         let peer = ([127, 0, 0, 1], 5).into();
         for conn in CLIENTS.map(ConnId).chain((0..1000).map(|at| ConnId(10_000 + at))) {
-            broker.handle_input(self.now, Input::Opened { conn, listener: ListenerId(0), peer });
+            broker.handle_input(self.now_at(node), Input::Opened { conn, listener: ListenerId(0), peer });
         }
         for conn in (0..1000).map(|at| ConnId(QUORUM.0 + at)) {
-            broker.handle_input(self.now, Input::Opened { conn, listener: ListenerId(1), peer });
+            broker.handle_input(self.now_at(node), Input::Opened { conn, listener: ListenerId(1), peer });
         }
         self.member(node).broker = Some(broker);
         self.inputs.push_back((node, Input::Tick));
@@ -361,14 +385,14 @@ impl Trio {
         while let Some((node, input)) = self.inputs.pop_front() {
             steps += 1;
             assert!(steps < 100_000, "the nodes never come to rest, though no time passes: node {node} gets {input:?}");
-            let now = self.now;
+            let now = self.now_at(node);
             if let Some(later) = self.frozen.get_mut(&node) {
                 later.push(input);
                 continue;
             }
-            let driver = self.driver;
             let Some(broker) = &mut self.member(node).broker else { continue };
-            let effects = driver(broker, now, input);
+            broker.handle_input(now, input);
+            let effects: Vec<Effect> = std::iter::from_fn(|| broker.poll_effect()).collect();
             broker.check();
             effects.into_iter().for_each(|effect| self.carry_out(node, effect));
         }
@@ -416,10 +440,28 @@ impl Trio {
                 self.notes.push((node, "stopped".to_owned()));
                 self.kill(node);
             }
+            Effect::Halt { why } if self.may_halt => {
+                self.notes.push((node, format!("{why:?}")));
+                self.kill(node);
+            }
+            Effect::Halt { why: Halt::Misconfigured { why } } => {
+                self.notes.push((node, why));
+                // Its last requests are answered before `kill` reuses the ids of its connections.
+                self.member(node).broker = None;
+                self.settle();
+                self.kill(node);
+            }
             Effect::Halt { why } => panic!("node {node} halts: {why:?}"),
-            Effect::Close { why, .. } => self.notes.push((node, format!("closed: {why}"))),
+            Effect::Close { conn, why } => {
+                self.notes.push((node, format!("closed: {why}")));
+                // A broker connects again.
+                if (10_000..QUORUM.0).contains(&conn.0) {
+                    self.inputs.push_back((node, Input::Closed { conn }));
+                    self.inputs.push_back((node, Input::Opened { conn, listener: ListenerId(0), peer: ([127, 0, 0, 1], 5).into() }));
+                }
+            }
             Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } => {}
-            other @ (Effect::Remote { .. } | _) => panic!("unhandled effect {other:?}"),
+            other @ Effect::Remote { .. } => panic!("unhandled effect {other:?}"),
         }
     }
 
@@ -470,6 +512,15 @@ impl Trio {
             self.settle();
         }
         self.set_clock(end);
+    }
+
+    /// Sets a node's wall clock so many ms ahead.
+    pub(crate) fn set_clock_error(&mut self, node: i32, ms: i64) {
+        self.clock_errors.insert(node, ms);
+    }
+
+    fn now_at(&self, node: i32) -> Now {
+        Now { wall: Timestamp(self.now.wall.0 + self.clock_errors.get(&node).unwrap_or(&0)), ..self.now }
     }
 
     fn set_clock(&mut self, at: Instant) {
@@ -529,7 +580,7 @@ impl Trio {
 
     /// Who leads the topic's partition, by what the nodes themselves say.
     pub(crate) fn leader(&self, topic: &str) -> i32 {
-        let leads = |node: &&i32| self.members[node].broker.is_some() && self.state(**node, topic).starts_with("leader");
+        let leads = |node: &&i32| self.members[node].broker.as_ref().is_some_and(|it| it.summary().contains(&format!(" {topic}-0 leader")));
         *NODES.iter().find(leads).unwrap_or_else(|| panic!("{topic} has no leader"))
     }
 
@@ -688,6 +739,20 @@ impl Trio {
         member.saved.retain(|(dir, _), _| *dir != DIRS[1]);
     }
 
+    pub(crate) fn copy_disks(&self, node: i32) -> DiskCopy {
+        DiskCopy { logs: self.members[&node].logs.clone(), saved: self.members[&node].saved.clone() }
+    }
+
+    /// Replaces the contents of the disks of a node that is down.
+    pub(crate) fn put_back(&mut self, node: i32, copy: DiskCopy) {
+        let member = self.member(node);
+        (member.logs, member.saved) = (copy.logs, copy.saved);
+    }
+
+    pub(crate) fn allow_halts(&mut self) {
+        self.may_halt = true;
+    }
+
     /// Sets the free space that a node's disks report. Writes still succeed.
     pub(crate) fn set_free_bytes(&mut self, node: i32, bytes: u64) {
         self.member(node).free_bytes = bytes;
@@ -759,7 +824,6 @@ impl Member {
             | StoreOp::Locate { log, .. }
             | StoreOp::Load { log, .. }
             | StoreOp::FindTime { log, .. } => self.logs.get(log).map(|log| log.dir),
-            other => unreachable!("unhandled operation {other:?}"),
         }
     }
 
@@ -828,7 +892,8 @@ impl Member {
                 let Some((first, last)) = batches.first().zip(batches.last()) else { return Ok(Stored::Located(None)) };
                 let first = first.header().base_offset;
                 let position = u64::try_from(first.0).expect("not negative");
-                let region = Region { log, segment: first, version: 0, position, len: u32::try_from(batches.len()).expect("few") };
+                let region =
+                    Region { log, segment: first, version: 0, position, len: u32::try_from(batches.len()).expect("few"), checksum: 0 };
                 Stored::Located(Some(Located { region, first, next: last.header().next_offset() }))
             }
             StoreOp::Load { log, from, until, .. } => {
@@ -860,7 +925,6 @@ impl Member {
                 Stored::Read { size: size as u64, bytes: bytes.slice(from..size.min(from + max_bytes as usize)) }
             }
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: if is_full { 0 } else { self.free_bytes } },
-            other => unreachable!("unhandled operation {other:?}"),
         })
     }
 

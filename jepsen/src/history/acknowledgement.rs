@@ -8,7 +8,6 @@ const NAME: &str = "acknowledge";
 /// What a share consumer did with a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Disposition {
     /// It sent no acknowledgement.
     Ignored,
@@ -22,7 +21,6 @@ pub enum Disposition {
 
 /// One delivery of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Acknowledged {
     /// Its partition.
     pub key: Key,

@@ -49,6 +49,21 @@ tests:
               summary: The cluster has 0 active controllers, so leaders, topics and configs cannot change.
               description: Restore a majority of the voters.
 
+  - name: KlammNodeAlert
+    interval: 1m
+    input_series:
+      - { series: 'klamm_node_alert{job="klamm",instance="a",alert="log_conflict"}', values: 1x70 }
+      - { series: 'klamm_node_alert{job="klamm",instance="b",alert="log_conflict"}', values: 0x70 }
+    alert_rule_test:
+      - { alertname: KlammNodeAlert, eval_time: 4m }
+      - alertname: KlammNodeAlert
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: klamm, instance: a, alert: log_conflict }
+            exp_annotations:
+              summary: a has the alert log_conflict, and holds back an action that could destroy or expose data.
+              description: Run klamm cluster health, which prints the cause and what to do.
+
   - name: KlammLogDirectoryOffline
     interval: 1m
     input_series:
@@ -520,6 +535,24 @@ tests:
             exp_annotations:
               summary: Group g has lag, and has stopped, stalled or rewound.
               description: Check its consumers. The lag page shows the partitions.
+
+  - name: KlammConsumerGroupNeverCommitted
+    interval: 1m
+    input_series:
+      - { series: 'klamm_lag_consumer_never_committed{job="klamm-lag",instance="a",cluster="local",consumer_group="g"}', values: 1x70 }
+      - { series: 'burrow_kafka_consumer_status{job="klamm-lag",instance="a",cluster="local",consumer_group="g"}', values: 2 3x70 }
+      - { series: 'klamm_lag_consumer_never_committed{job="klamm-lag",instance="a",cluster="local",consumer_group="idle"}', values: 1x70 }
+      - { series: 'burrow_kafka_consumer_status{job="klamm-lag",instance="a",cluster="local",consumer_group="idle"}', values: 1x70 }
+    alert_rule_test:
+      - { alertname: KlammConsumerGroupNeverCommitted, eval_time: 9m }
+      - { alertname: KlammConsumerGroupStalled, eval_time: 20m }
+      - alertname: KlammConsumerGroupNeverCommitted
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: local, consumer_group: g }
+            exp_annotations:
+              summary: Group g has records to consume, and has never committed an offset.
+              description: Check its consumers. They may be stuck at their first record.
 
   - name: KlammConsumerGroupFallingBehind
     interval: 1m

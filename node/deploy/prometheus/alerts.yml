@@ -226,6 +226,14 @@ groups:
           summary: The new stores of listener {{ $labels.listener }} on {{ $labels.instance }} are not in use.
           description: The node's log gives the reason.
 
+      - alert: KlammNodeAlert
+        expr: klamm_node_alert{job="klamm"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has the alert {{ $labels.alert }}, and holds back an action that could destroy or expose data."
+          description: Run klamm cluster health, which prints the cause and what to do.
+
       - alert: KlammCertificateExpiring
         expr: klamm_tls_certificate_expiry_timestamp_seconds{job="klamm"} - time() < 14 * 86400
         labels: { severity: warning }
@@ -268,12 +276,24 @@ groups:
   - name: klamm-lag
     rules:
       - alert: KlammConsumerGroupStalled
-        expr: max by (cluster, consumer_group) (burrow_kafka_consumer_status{job="klamm-lag"}) == 3
+        expr: |
+          max by (cluster, consumer_group) (burrow_kafka_consumer_status{job="klamm-lag"}) == 3
+          unless max by (cluster, consumer_group) (klamm_lag_consumer_never_committed{job="klamm-lag"})
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: Group {{ $labels.consumer_group }} has lag, and has stopped, stalled or rewound.
           description: Check its consumers. The lag page shows the partitions.
+
+      - alert: KlammConsumerGroupNeverCommitted
+        expr: |
+          max by (cluster, consumer_group) (klamm_lag_consumer_never_committed{job="klamm-lag"})
+          unless max by (cluster, consumer_group) (burrow_kafka_consumer_status{job="klamm-lag"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Group {{ $labels.consumer_group }} has records to consume, and has never committed an offset.
+          description: Check its consumers. They may be stuck at their first record.
 
       - alert: KlammConsumerGroupFallingBehind
         expr: max by (cluster, consumer_group) (burrow_kafka_consumer_status{job="klamm-lag"}) == 2

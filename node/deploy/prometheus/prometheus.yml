@@ -5,6 +5,9 @@ global:
 
 rule_files: [alerts.yml]
 
+# With an authorizer, a scrape without a login gets totals in place of the series that name topics and groups. The alerts still fire.
+# For the names, add this to both jobs, with a user that may describe the cluster, its topics and its groups:
+#   basic_auth: { username: prometheus, password_file: prometheus.password }
 scrape_configs:
   # The `http.listen` address of every node.
   - job_name: klamm

@@ -2,6 +2,7 @@
 //!
 //! The store implements the file format. Source: Kafka's `MetaPropertiesEnsemble` and `Formatter`.
 
+use crate::config::absolute;
 use crate::store::{self, Identity, MetaProperties, OpenError};
 use crate::sys::fs::{AnyFs, Fs};
 pub use crate::sys::host::host_name;
@@ -173,7 +174,7 @@ pub struct Plan {
 /// what was formatted.
 ///
 /// # Errors
-/// One line: a directory is formatted already, or cannot be written.
+/// One line: a directory is formatted already, is not empty, or cannot be written.
 pub async fn format<F: Fs>(plan: &Plan, disks: &[NamedDisk<F>]) -> Result<Vec<(PathBuf, Uuid)>, String> {
     format_with(plan, None, disks).await
 }
@@ -215,6 +216,9 @@ pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[
             Some(_) => {}
         }
     }
+    for (path, fs, ..) in &todo {
+        require_empty(path, *fs, disks).await?;
+    }
     let mut locks = Vec::new();
     for (path, fs, ..) in &todo {
         locks.push(store::lock_dir(&AnyFs::new(F::clone(fs))).await.map_err(|why| format!("cannot format {}: {why}", path.display()))?);
@@ -226,6 +230,8 @@ pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[
     todo.shared_sort_by_key(|(.., checkpoint)| checkpoint.is_none());
     let mut done = Vec::new();
     for (path, fs, id, checkpoint) in todo {
+        fs.make_private(Vec::new()).await;
+        store::undo_interrupted_format(&AnyFs::new(fs.clone())).await.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         // Before the identity: what is formatted knows its voters.
         if let Some(checkpoint) = checkpoint {
             store::put_checkpoint(fs, checkpoint).await.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
@@ -240,6 +246,20 @@ pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[
         done.push((path.clone(), id));
     }
     Ok(done)
+}
+
+/// Another of the node's directories may be nested in this one.
+async fn require_empty<F: Fs>(path: &Path, fs: &F, disks: &[NamedDisk<F>]) -> Result<(), String> {
+    let obstacles = store::obstacles_to_format(&AnyFs::new(fs.clone())).await;
+    let mut obstacles = obstacles.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
+    obstacles.retain(|name| !disks.iter().any(|(other, _)| Path::new(&absolute(other)).starts_with(absolute(&path.join(name)))));
+    let Some(first) = obstacles.first() else { return Ok(()) };
+    Err(format!(
+        "cannot format {}: it is not empty (it contains {first:?}), and has no {file}. Use a new or empty directory. If this is a log directory \
+         that has lost its {file}, restore that file, or move the contents away and replace the directory as after a lost disk",
+        path.display(),
+        file = MetaProperties::FILE
+    ))
 }
 
 #[cfg(test)]
@@ -318,7 +338,31 @@ mod tests {
         assert_eq!(format(&plan(), &disks).await.expect("as after a crash within a format").len(), 1);
         disks[1].1.remove_file(MetaProperties::FILE).await.expect("just made");
         std::fs::write(path.with_file_name("00000000000000000000.log"), b"").expect("a folder");
-        assert!(format(&plan(), &disks).await.expect_err("an old log").contains("left over from another cluster"));
+        assert!(format(&plan(), &disks).await.expect_err("an old log").contains("it is not empty"));
+    }
+
+    #[tokio::test]
+    async fn only_empty_directories_are_formatted() {
+        let temp = Temp::new("occupied");
+        let disks = temp.disks(&["a", "b", "a/nested"]);
+        std::fs::create_dir(temp.0.join("a/lost+found")).expect("a folder");
+        for name in ["report.tmp", ".profile", "durable-bounds.tmp"] {
+            std::fs::write(temp.0.join("b").join(name), "").expect("a file");
+            assert!(format(&plan(3, true), &disks).await.expect_err(name).contains(name));
+            std::fs::remove_file(temp.0.join("b").join(name)).expect("it is still there");
+            assert_eq!(["a", "b"].map(|dir| std::fs::read_dir(temp.0.join(dir)).expect("a folder").count()), [2, 0], "nothing is written");
+        }
+        assert_eq!(format(&plan(3, false), &disks).await.expect("they are empty").len(), 3);
+    }
+
+    #[tokio::test]
+    async fn an_interrupted_format_is_repeated_without_its_voters_and_users() {
+        let temp = Temp::new("interrupted");
+        let (disks, content) = (temp.disks(&["a"]), Some(Bytes::from_static(b"old")));
+        format_with(&Plan { checkpoint: content.clone(), ..plan(3, false) }, content, &disks).await.expect("an empty folder");
+        std::fs::rename(temp.0.join("a/meta.properties"), temp.0.join("a/meta.properties.tmp")).expect("just made");
+        format(&Plan { metadata_id: None, ..plan(3, false) }, &disks).await.expect("it holds no data");
+        assert!(!temp.0.join("a/bootstrap.checkpoint").exists() && !temp.0.join("a/__cluster_metadata-0").exists());
     }
 
     #[tokio::test]

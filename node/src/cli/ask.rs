@@ -75,7 +75,11 @@ impl Bootstrap {
             })?;
             Ok(Address { host, port })
         };
-        let addresses = brokers.split(',').map(str::trim).filter(|part| !part.is_empty()).map(parse).collect::<Result<_, Failure>>()?;
+        let addresses: Vec<Address> =
+            brokers.split(',').map(str::trim).filter(|part| !part.is_empty()).map(parse).collect::<Result<_, Failure>>()?;
+        if addresses.is_empty() {
+            return Err(vec!["the list of bootstrap servers is empty; expected HOST:PORT, such as localhost:9092".to_owned()]);
+        }
         Ok(Admin::new(addresses).with_connector(connector).with_connect_timeout(REACH_TIMEOUT))
     }
 }

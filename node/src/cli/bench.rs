@@ -92,10 +92,10 @@ enum What {
     /// Measure end-to-end latency at a fixed produce rate
     E2e {
         /// Records per second
-        #[arg(long, default_value_t = 2000)]
+        #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
         rate: u64,
         /// Duration in seconds
-        #[arg(long, default_value_t = 10)]
+        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
         seconds: u64,
         #[command(flatten)]
         writing: Writing,

@@ -18,7 +18,8 @@ use klamm_core::config::limits::{Limit, Limits, MEMORY, Usage};
 use klamm_core::config::remote::is_hidden;
 use klamm_core::config::{ineffective, security, topic};
 use klamm_core::controller::image::{Resource, ResourceKind};
-use klamm_core::controller::is_cordon;
+use klamm_core::controller::{Agreement, is_cordon};
+use klamm_core::security::{AUTHORIZER, MISSING_AUTHORIZER};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -51,10 +52,11 @@ struct Report {
     served: Vec<String>,
     ignored: Vec<String>,
     refused: Vec<String>,
-    /// The limits that are reached, or nearly.
+    /// The limits that are reached or nearly, and the settings that differ from those of other nodes.
     warnings: Vec<String>,
     cluster: Option<String>,
     delegation_tokens: usize,
+    lacks_authorizer: bool,
 }
 
 impl Check {
@@ -88,6 +90,10 @@ impl Report {
     fn of(Loaded { config, warnings }: Loaded) -> Self {
         let inspection = Inspection::of(&config.log_dirs);
         let mut report = Self { ignored: warnings, refused: inspection.refusals(), ..Self::default() };
+        report.lacks_authorizer = config.given.get(AUTHORIZER).is_none_or(|class| class.trim().is_empty());
+        if report.lacks_authorizer && inspection.image().has_acls() {
+            report.refused.push(MISSING_AUTHORIZER.to_owned());
+        }
         report.refused.extend(Security::load_with_metadata(&config, &inspection).err());
         let bucket = remote::settings(&config);
         report.refused.extend(bucket.as_ref().and_then(|(url, options)| remote::connect(url, options).err()));
@@ -134,14 +140,16 @@ impl Report {
         let stores =
             own.flat_map(|resource| image.properties(resource).keys()).filter(|key| security::is_applied(key) && key.contains("store."));
         self.served.extend(stores.map(|key| format!("the dynamic config `{}`, in place of the file's value", key.escape_debug())));
-        self.add_limits(config, inspection);
+        match config.broker("", &[], &[]) {
+            Ok(broker) => {
+                self.add_limits(Limits::new(image.layers(&broker)), inspection);
+                self.warnings.extend(Agreement::before_start(image, &broker, config.roles.broker).differences());
+            }
+            Err(why) => self.refused.push(why),
+        }
     }
 
-    fn add_limits(&mut self, config: &Config, inspection: &Inspection) {
-        let limits = match config.broker("", &[], &[]) {
-            Ok(broker) => Limits::new(inspection.image().layers(&broker)),
-            Err(why) => return self.refused.push(why),
-        };
+    fn add_limits(&mut self, limits: Limits, inspection: &Inspection) {
         self.served.push(format!("default limits: for {} MiB of memory ({MEMORY})", limits.memory() >> 20));
         for Usage { limit, used, capacity, .. } in inspection.usage(&limits, Clock::new().now().wall) {
             let (key, percent) = (limit.key(), used.saturating_mul(100) / capacity);

@@ -1,10 +1,11 @@
 //! `klamm cluster`: describe, health, config, features, elections, moves and voters.
 
-mod dirs;
+mod brokers;
 mod elections;
 mod features;
 mod moves;
 mod plan;
+mod racks;
 mod reassign;
 mod state;
 mod throttle;
@@ -13,6 +14,8 @@ mod voters;
 use super::Failure;
 use super::ask::{Bootstrap, address, run};
 use super::configs::{self, BROKER};
+use super::configure::Target;
+use super::confirm::Confirm;
 use super::output::{Output, Table, outln};
 use crate::client::admin::Admin;
 use clap::{Args, Subcommand};
@@ -53,7 +56,7 @@ enum Action {
         #[command(flatten)]
         output: Output,
     },
-    /// Exit with status 0 only if all replicas and voters are in sync, and no log directory is stalled, slow or full
+    /// Exit with status 0 only if all replicas and voters are in sync, no log directory is stalled, slow or full, and no node reports an error
     Health {
         /// Keep checking for this long
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
@@ -120,6 +123,11 @@ struct Config {
     /// Also show the broker's static configs and defaults
     #[arg(long, requires = "broker")]
     all: bool,
+    /// Also set or remove keys that this release does not know, such as those of a Kafka plugin
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    confirm: Confirm,
     #[command(flatten)]
     output: Output,
 }
@@ -148,11 +156,16 @@ impl Cluster {
 
 async fn health(admin: &mut Admin, wait: Duration) -> Result<(), String> {
     let deadline = tokio::time::Instant::now() + wait;
-    while let Err(why) = state::State::check(admin).await {
-        if tokio::time::Instant::now() >= deadline {
-            return Err(why);
-        }
+    let mut findings = state::State::check(admin).await;
+    while !findings.problems.is_empty() && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(250)).await;
+        findings = state::State::check(admin).await;
+    }
+    for warning in &findings.warnings {
+        eprintln!("klamm: warning: {warning}");
+    }
+    if !findings.problems.is_empty() {
+        return Err(findings.problems.join("; "));
     }
     outln!("all replicas and voters are in sync");
     Ok(())
@@ -166,12 +179,9 @@ impl Config {
         let (at, name) = (self.broker.map(find).transpose()?, self.broker.map(|id| id.to_string()).unwrap_or_default());
         let changes = configs::changes(&self.set, &self.unset)?;
         if !changes.is_empty() {
-            for change in changes.iter().filter(|change| !crate::config::judge::is_known(&change.name)) {
-                eprintln!("klamm: warning: {:?} is not a known key, and may have no effect", change.name);
-            }
-            configs::alter(admin, at.as_ref(), BROKER, std::slice::from_ref(&name), &changes).await?;
-            outln!("configured {}", configs::resource_name(BROKER, &name));
-            return Ok(());
+            let is_known = |key: &str| self.force || crate::config::judge::is_known(key);
+            configs::check_keys(admin, at.as_ref(), (BROKER, &name), &changes, is_known).await?;
+            return Target { kind: BROKER, name: &name, at: at.as_ref() }.configure(admin, &changes, self.confirm).await;
         }
         let mut found = configs::describe(admin, at.as_ref(), BROKER, &name).await?;
         found.shared_sort_by(|a, b| a.name.cmp(&b.name));

@@ -7,10 +7,14 @@ use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 
+/// Topics in one request.
+const BATCH: usize = 1000;
 /// `ConfigResource.Type`
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 pub(super) const GROUP: i8 = 32;
+
+pub(super) type Described = Vec<DescribeConfigsResourceResult>;
 
 pub(super) fn pair(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or_else(|| format!("`{text}` has no `=`; expected KEY=VALUE"))?;
@@ -38,14 +42,9 @@ async fn send(admin: &mut Admin, at: Option<&Address>, request: Request, version
     }
 }
 
-pub(super) async fn describe(
-    admin: &mut Admin,
-    at: Option<&Address>,
-    resource_type: i8,
-    name: &str,
-) -> Result<Vec<DescribeConfigsResourceResult>, String> {
+pub(super) async fn describe(admin: &mut Admin, at: Option<&Address>, resource_type: i8, name: &str) -> Result<Described, String> {
     let resource = DescribeConfigsResource { resource_type, resource_name: name.to_owned(), configuration_keys: None };
-    let request = DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
+    let request = DescribeConfigsRequest { resources: vec![resource], include_synonyms: true, ..DescribeConfigsRequest::default() };
     let response = send(admin, at, Request::DescribeConfigs(request), 4).await?;
     let Response::DescribeConfigs(response) = response else { return Err(unexpected_response(&response)) };
     let mut configs = Vec::new();
@@ -57,6 +56,33 @@ pub(super) async fn describe(
     Ok(configs)
 }
 
+/// Some configs of many topics, with an error for each topic that cannot be described.
+pub(super) async fn describe_topics(
+    admin: &mut Admin,
+    names: &[String],
+    keys: &[&str],
+) -> Result<Vec<(String, Result<Described, String>)>, String> {
+    let keys = Some(keys.iter().map(|key| (*key).to_owned()).collect());
+    let resource =
+        |name: &String| DescribeConfigsResource { resource_type: TOPIC, resource_name: name.clone(), configuration_keys: keys.clone() };
+    let mut all = Vec::new();
+    for batch in names.chunks(BATCH) {
+        let request =
+            DescribeConfigsRequest { resources: batch.iter().map(resource).collect(), include_synonyms: true, ..Default::default() };
+        let response = admin.send(Request::DescribeConfigs(request), 4).await?;
+        let Response::DescribeConfigs(response) = response else { return Err(unexpected_response(&response)) };
+        for result in response.results {
+            let what = format!("cannot describe the configuration of `{}`", result.resource_name);
+            all.push((result.resource_name, accept(&what, result.error_code, result.error_message.as_deref()).map(|()| result.configs)));
+        }
+    }
+    Ok(all)
+}
+
+pub(super) fn value<'a>(described: &'a Described, key: &str) -> Option<&'a str> {
+    described.iter().find(|config| config.name == key)?.value.as_deref()
+}
+
 /// Makes the same changes to each of the resources.
 pub(super) async fn alter(
     admin: &mut Admin,
@@ -66,11 +92,43 @@ pub(super) async fn alter(
     configs: &[AlterableConfig],
 ) -> Result<(), String> {
     let resource = |name: &String| AlterConfigsResource { resource_type, resource_name: name.clone(), configs: configs.to_vec() };
-    let request = IncrementalAlterConfigsRequest { resources: names.iter().map(resource).collect(), validate_only: false };
+    submit(admin, at, IncrementalAlterConfigsRequest { resources: names.iter().map(resource).collect(), validate_only: false }).await
+}
+
+/// Fails if the broker would refuse the changes.
+pub(super) async fn validate(
+    admin: &mut Admin,
+    at: Option<&Address>,
+    resource_type: i8,
+    name: &str,
+    configs: &[AlterableConfig],
+) -> Result<(), String> {
+    let resource = AlterConfigsResource { resource_type, resource_name: name.to_owned(), configs: configs.to_vec() };
+    submit(admin, at, IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: true }).await
+}
+
+/// Fails for a key that is not known, and not set either. Brokers accept the removal of any key, and store any key of their own.
+pub(super) async fn check_keys(
+    admin: &mut Admin,
+    at: Option<&Address>,
+    (resource_type, name): (i8, &str),
+    changes: &[AlterableConfig],
+    is_known: impl Fn(&str) -> bool,
+) -> Result<(), String> {
+    for key in changes.iter().map(|change| &change.name).filter(|key| !is_known(key)) {
+        if describe(admin, at, resource_type, name).await?.iter().all(|config| config.name != *key) {
+            let name = resource_name(resource_type, name);
+            return Err(format!("cannot configure {name}: {key:?} is not a known key; check its spelling, or add --force"));
+        }
+    }
+    Ok(())
+}
+
+async fn submit(admin: &mut Admin, at: Option<&Address>, request: IncrementalAlterConfigsRequest) -> Result<(), String> {
     let response = send(admin, at, Request::IncrementalAlterConfigs(request), 1).await?;
     let Response::IncrementalAlterConfigs(response) = response else { return Err(unexpected_response(&response)) };
     response.responses.iter().try_for_each(|result| {
-        let what = format!("cannot configure {}", resource_name(resource_type, &result.resource_name));
+        let what = format!("cannot configure {}", resource_name(result.resource_type, &result.resource_name));
         accept(&what, result.error_code, result.error_message.as_deref())
     })
 }

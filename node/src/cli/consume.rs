@@ -6,9 +6,9 @@ mod share;
 use super::Failure;
 use super::ask::{Bootstrap, REACH_TIMEOUT, run};
 use super::offsets;
+use super::position::{self, Position};
 use super::produce::seed;
 use super::signals::StopSignals;
-use super::time;
 use crate::client::admin::Admin;
 use crate::client::driver::{Client, Machine};
 use crate::clock::Clock;
@@ -22,9 +22,13 @@ use klamm_core::id::Offset;
 use klamm_core::wire::record::Record;
 use print::{PIPE_CLOSED, Printer, Shape};
 use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Records taken at once.
 const RECORDS_AT_ONCE: usize = 2000;
+/// How long `--exit-at-end` waits for a transaction that holds back records.
+const TRANSACTION_WAIT: Duration = Duration::from_secs(10);
 /// Keys of a client's file that would change the result, and the options that stand for them.
 const UNUSED_KEYS: [(&str, &str); 5] = [
     ("auto.offset.reset", "--from-beginning"),
@@ -71,7 +75,7 @@ async fn print(
 
 /// Print the records of topics
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(after_help = format!("\
 Examples:
   klamm consume words                                  print new records as they arrive
   klamm consume words --from-beginning -e              print all existing records, then exit
@@ -79,16 +83,18 @@ Examples:
   klamm consume words --group new --protocol consumer  the same with the KIP-848 protocol
   klamm consume jobs --group workers --protocol share  take records from a queue, and accept each
   klamm consume words --from 2026-11-23T08:00:00Z -f json
-  klamm consume words --from-beginning -f '%p:%o %k=%v\\n'")]
+  klamm consume words --from-beginning -f '%p:%o %k=%v\\n'
+
+{}", position::HELP))]
 pub(super) struct Consume {
     #[command(flatten)]
     bootstrap: Bootstrap,
     /// Start at the earliest offset; with a group, only for partitions without a committed offset
     #[arg(long)]
     from_beginning: bool,
-    /// Start at this offset, at the first record at or after this time (such as -1h), or with -N that many offsets before the end
-    #[arg(long, value_name = "OFFSET|TIME", allow_hyphen_values = true, conflicts_with_all = ["from_beginning", "group"])]
-    from: Option<String>,
+    /// Start at this position
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = position::parse, conflicts_with_all = ["from_beginning", "group"])]
+    from: Option<Position>,
     /// Consume only this partition
     #[arg(short = 'p', long, value_name = "NUMBER", conflicts_with = "group")]
     partition: Option<i32>,
@@ -98,19 +104,23 @@ pub(super) struct Consume {
     /// Group protocol: classic (client-side assignment), consumer (server-side assignment, KIP-848) or share (a queue, KIP-932)
     #[arg(long, default_value = "classic", value_name = "PROTOCOL", requires = "group")]
     protocol: ProtocolArg,
-    /// Partition assignor for the classic protocol
-    #[arg(long, default_value = "range", value_name = "STRATEGY")]
-    assignor: AssignorArg,
+    /// Partition assignor for the classic protocol [default: range]
+    #[arg(long, value_name = "STRATEGY", requires = "group")]
+    assignor: Option<AssignorArg>,
     /// Group instance id for static membership: the member keeps its partitions across a restart (KIP-345)
     #[arg(long, value_name = "NAME", requires = "group")]
     instance: Option<String>,
-    /// Use the read_committed isolation level: skip aborted records, and stop at the first open transaction
+    /// Skip aborted records, which is the default, and let --exit-at-end stop at the first open transaction
     #[arg(long)]
     read_committed: bool,
-    /// Output format: value, json, or a pattern with %t topic, %p partition, %o offset, %T timestamp in ms, %k key, %h headers, %v or %s value
-    #[arg(short = 'f', long, default_value = "value", value_name = "FORMAT")]
-    format: String,
-    /// Exit on reaching the end of every partition; with --read-committed, its last stable offset
+    /// Also print the records of open and aborted transactions
+    #[arg(long, conflicts_with = "read_committed")]
+    read_uncommitted: bool,
+    /// Output format: value, json, or a pattern with %t topic, %p partition, %o offset, %T timestamp in ms, %k key, %h headers, %v or %s value,
+    /// %%, \n, \r, \t and \\
+    #[arg(short = 'f', long, default_value = "value", value_name = "FORMAT", value_parser = Shape::parse)]
+    format: Shape,
+    /// Exit on reaching the end of every partition. Fails if an open transaction holds back records for 10 s
     #[arg(short = 'e', long)]
     exit_at_end: bool,
     /// Exit after this many records
@@ -149,13 +159,14 @@ impl AssignorArg {
 
 impl Consume {
     pub(super) fn run(mut self) -> Result<(), Failure> {
-        let shape = Shape::parse(&self.format);
-        if let Some(unknown) = shape.unknown_placeholder() {
-            eprintln!("klamm: warning: `{unknown}` is no placeholder, and is printed as it is; `klamm consume --help` lists them");
+        if self.assignor.is_some() && !matches!(self.protocol, ProtocolArg::Classic) {
+            return Err(vec!["`--assignor` requires `--protocol classic`; with the others, the broker assigns the partitions".to_owned()]);
         }
+        let shape = self.format.clone();
         let admin = self.bootstrap.admin()?;
         match self.bootstrap.properties(&UNUSED_KEYS).get("isolation.level").map(str::to_lowercase).as_deref() {
-            Some("read_committed") => self.read_committed = true,
+            Some("read_committed") => self.read_committed = !self.read_uncommitted,
+            Some("read_uncommitted") if !matches!(self.protocol, ProtocolArg::Share) => self.read_uncommitted = !self.read_committed,
             Some("read_uncommitted") | None => {}
             Some(_) => return Err(vec!["`isolation.level` in the client's file: expected read_committed or read_uncommitted".to_owned()]),
         }
@@ -166,13 +177,13 @@ impl Consume {
             ProtocolArg::Consumer => Protocol::Consumer { assignor: None },
             ProtocolArg::Share => return run(self.consume_shared(admin, common, Printer::new(shape))),
         };
-        let assignors = vec![self.assignor.assignor()];
+        let assignors = vec![self.assignor.unwrap_or(AssignorArg::Range).assignor()];
         let instance = self.instance.clone();
         let group = self.group.as_ref().map(|name| GroupConfig { protocol, instance, assignors, ..GroupConfig::new(name.clone()) });
         let config = Config {
             group,
             reset: if self.from_beginning { Reset::Earliest } else { Reset::Latest },
-            isolation: if self.read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted },
+            isolation: if self.read_uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted },
             ..Config::new(common)
         };
         run(self.consume(admin, config, Printer::new(shape)))
@@ -204,7 +215,7 @@ impl Consume {
         signals: &mut StopSignals,
     ) -> Result<(), String> {
         self.poll(client, &printer);
-        let mut ends = offsets::Offsets::new();
+        let mut end = End::default();
         loop {
             let event = client.take_event();
             let is_idle = event.is_none();
@@ -212,7 +223,7 @@ impl Consume {
                 printer = self.take(client, printer, event).await?;
             }
             // What was handed on counts as read: all of it is printed before it is asked whether the end is reached.
-            if is_idle && (self.left(&printer) == 0 || self.is_at_end(admin, client, &mut ends).await) {
+            if is_idle && (self.left(&printer) == 0 || self.is_at_end(admin, client, &mut end).await?) {
                 break;
             }
             self.follow_growth(client);
@@ -266,25 +277,26 @@ impl Consume {
             return Ok(());
         }
         client.tell(Command::Assign { parts: parts.clone() });
-        let Some(from) = &self.from else { return Ok(()) };
+        let Some(from) = self.from else { return Ok(()) };
         let parts = Vec::from_iter(parts);
-        let to = match (from.parse::<i64>(), time::parse(from)) {
-            (Ok(offset), _) => match offsets::bounds(admin, &parts).await {
-                Ok(bounds) => {
-                    for (part, offset) in offsets::read_positions(admin, &bounds, "--from", from).await? {
-                        client.tell(Command::Seek { part, to: Target::Offset(offset) });
+        let to = match from {
+            Position::Time(time) => Target::At(time),
+            Position::Offset(_) | Position::Relative(..) | Position::Forward(_) | Position::Backward(_) | Position::Millis(_) => {
+                match (offsets::bounds(admin, &parts).await, from) {
+                    (Ok(bounds), _) => {
+                        let mut starts = offsets::resolve(admin, &bounds, None, offsets::settle(from, &bounds.1)?).await?;
+                        offsets::clamp(&mut starts, &bounds);
+                        starts.into_iter().for_each(|(part, offset)| client.tell(Command::Seek { part, to: Target::Offset(offset) }));
+                        return Ok(());
                     }
-                    return Ok(());
+                    // The consumer can wait for a partition that has no leader.
+                    (Err(why), Position::Offset(offset)) => {
+                        eprintln!("klamm: warning: cannot check that offset {offset} is in the log: {why}");
+                        Target::Offset(offset)
+                    }
+                    (Err(why), _) => return Err(why),
                 }
-                // The consumer can wait for a partition that has no leader.
-                Err(why) if offset >= 0 => {
-                    eprintln!("klamm: warning: cannot check that offset {offset} is in the log: {why}");
-                    Target::Offset(Offset(offset))
-                }
-                Err(why) => return Err(why),
-            },
-            (_, Some(time)) => Target::At(time),
-            (_, None) => return Err(format!("`--from {from}`: expected an offset, or a time such as 2026-11-23T08:00:00Z")),
+            }
         };
         parts.into_iter().for_each(|part| client.tell(Command::Seek { part, to }));
         Ok(())
@@ -332,7 +344,7 @@ impl Consume {
             }
             Event::Refused { error } => return Err(super::ask::refusal("cannot join the consumer group", error, None)),
             Event::Corrupt { part, at } => {
-                return Err(format!("{part}: cannot read the record batch at offset {at}; skip it with `--from {}`", at.plus(1)));
+                return Err(format!("{part}: the record batch at offset {at} is invalid; try again. If it stays so, see docs/RECOVERY.md"));
             }
             Event::NoPosition { .. }
             | Event::Assigned { .. }
@@ -344,21 +356,39 @@ impl Consume {
         Ok(printer)
     }
 
-    /// A new leader's fetch responses may have an outdated high watermark, so the end is confirmed with `ListOffsets`. `ends` keeps the lowest
-    /// confirmed offsets, so that a topic that is being written has an end too.
-    async fn is_at_end(&self, admin: &mut Admin, client: &Client<Consumer>, ends: &mut offsets::Offsets) -> bool {
+    /// A new leader's fetch responses may have an outdated high watermark, so the end is confirmed with `ListOffsets`.
+    async fn is_at_end(&self, admin: &mut Admin, client: &Client<Consumer>, end: &mut End) -> Result<bool, String> {
         let machine = client.machine();
-        let has_reached = |end: &dyn Fn(&TopicPartition) -> Option<Offset>| {
-            machine.positions().all(|(part, position)| position.zip(end(part)).is_some_and(|(at, end)| at >= end))
+        let first_behind = |end: &dyn Fn(&TopicPartition) -> Option<Offset>| {
+            machine.positions().find(|(part, position)| position.zip(end(part)).is_none_or(|(at, end)| at < end))
         };
-        if !self.exit_at_end || machine.positions().next().is_none() || !has_reached(&|part| machine.high(part)) {
-            return false;
+        if !self.exit_at_end || machine.positions().next().is_none() || first_behind(&|part| machine.high(part)).is_some() {
+            end.blocked_since = None;
+            return Ok(false);
         }
         let parts: Vec<TopicPartition> = machine.positions().map(|(part, _)| part.clone()).collect();
         // After an error, the next fetch response leads here again.
-        for (part, end) in offsets::ends(admin, &parts, self.read_committed).await.unwrap_or_default() {
-            ends.entry(part).and_modify(|lowest| *lowest = end.min(*lowest)).or_insert(end);
+        let Ok(confirmed) = offsets::ends(admin, &parts, self.read_committed).await else { return Ok(false) };
+        for (part, offset) in confirmed {
+            end.offsets.entry(part).and_modify(|lowest| *lowest = offset.min(*lowest)).or_insert(offset);
         }
-        has_reached(&|part| ends.get(part).copied())
+        let Some((part, position)) = first_behind(&|part| end.offsets.get(part).copied()) else { return Ok(true) };
+        if self.read_committed || self.read_uncommitted || end.blocked_since.get_or_insert_with(Instant::now).elapsed() < TRANSACTION_WAIT {
+            return Ok(false);
+        }
+        Err(format!(
+            "{part}: an open transaction holds back the records from offset {}, so the output is incomplete; end it (see `klamm transaction \
+             --help`), or add --read-committed to stop there",
+            position.unwrap_or(Offset::ZERO)
+        ))
     }
+}
+
+/// What `--exit-at-end` waits for.
+#[derive(Debug, Default)]
+struct End {
+    /// The lowest confirmed end offsets, so that a topic that is being written has an end too.
+    offsets: offsets::Offsets,
+    /// Since when there is nothing to read before them.
+    blocked_since: Option<Instant>,
 }

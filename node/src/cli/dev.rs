@@ -17,7 +17,7 @@ use crate::config::{self, Config, Loaded};
 use crate::founding::{self, Founders};
 use crate::identity::{self, Found, Voter};
 use crate::preflight;
-use crate::store::{Identity, MetaProperties};
+use crate::store::{Identity, MetaProperties, is_volume_entry};
 use chaos::Chaos;
 use clap::Args;
 use klamm_core::client::io::Address;
@@ -27,7 +27,7 @@ use klamm_core::id::BrokerId;
 use nodes::Nodes;
 use reqwest::Url;
 use secure::Files;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::{info, warn};
 
@@ -62,7 +62,7 @@ pub(super) struct Dev {
     /// Number of nodes
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(i32).range(1..=NODES_MAX))]
     brokers: i32,
-    /// Data directory; each node gets a subdirectory
+    /// Data directory, which must be new or empty at the first start; each node gets a subdirectory
     #[arg(long, value_name = "DIR", default_value = "klamm-dev")]
     dir: PathBuf,
     /// Port of the first node; the others use consecutive ports
@@ -88,6 +88,7 @@ pub(super) struct Dev {
 
 impl Dev {
     pub(super) fn run(&self) -> Result<(), Failure> {
+        self.require_own_dir().map_err(|why| vec![why])?;
         if self.dir.join("n1").exists() && Files::exist_in(&self.dir) != self.secure {
             let (with, remedy) = if self.secure { ("without", "remove") } else { ("with", "add") };
             return Err(vec![format!("{} was created {with} --secure; {remedy} that option, or use another --dir", self.dir.display())]);
@@ -108,6 +109,28 @@ impl Dev {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|e| vec![format!("cannot start threads: {e}")])?;
         runtime.block_on(self.serve(&configs, files.as_ref())).map_err(|e| vec![e])
+    }
+
+    /// The directory must have a formatted node, or nothing but what an interrupted first start has left.
+    fn require_own_dir(&self) -> Result<(), String> {
+        let names = |dir: &Path| -> Vec<String> {
+            std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
+        };
+        let is_node = |name: &str| name.strip_prefix('n').is_some_and(|number| number.parse::<u8>().is_ok());
+        let entries = names(&self.dir);
+        if entries.iter().any(|name| is_node(name) && self.dir.join(name).join(MetaProperties::FILE).exists()) {
+            return Ok(());
+        }
+        let is_left_over = |name: &str| {
+            let is_empty_bucket = name == BUCKET_FOLDER && names(&self.dir.join(name)).iter().all(|name| is_volume_entry(name));
+            is_node(name) || is_empty_bucket || Files::is_own_folder(&self.dir, name)
+        };
+        match entries.iter().filter(|name| !is_volume_entry(name) && !is_left_over(name)).min() {
+            Some(name) => {
+                Err(format!("{} is not empty (it contains {name:?}), and holds no cluster; use another --dir", self.dir.display()))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Refuses other options than the directory was created with, before anything is changed.

@@ -11,7 +11,7 @@ use clap::{Args, FromArgMatches as _};
 use klamm_core::controller::security::bootstrap_checkpoint;
 use std::path::PathBuf;
 
-/// Format the directories in `log.dirs` before a node's first start
+/// Format the empty directories in `log.dirs` before a node's first start
 #[derive(Debug, Default, Args)]
 #[command(after_help = "\
 Examples:

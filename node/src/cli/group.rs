@@ -2,11 +2,14 @@
 
 mod config;
 mod describe;
+mod file;
+mod lag;
 mod reset;
 mod share;
 
 use super::Failure;
 use super::ask::{Bootstrap, accept, address, briefly, run};
+use super::confirm::Confirm;
 use super::output::{Output, Table, outln, printable};
 use crate::client::admin::{Admin, unexpected_response};
 use clap::{Args, Subcommand};
@@ -15,6 +18,7 @@ use klamm_core::collections::SharedSort as _;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_core::wire::api::list_groups::{ListGroupsRequest, ListedGroup};
+use serde_json::json;
 
 /// List, describe, configure and delete groups, and reset their offsets
 #[derive(Debug, Args)]
@@ -25,7 +29,8 @@ Examples:
   klamm group reset billing words --to earliest
   klamm group reset billing words:3 --to 1200 --dry-run
   klamm group reset billing words --to 2026-11-23T08:00:00Z
-  klamm group reset billing --all-topics --to -1h
+  klamm group reset billing --all-topics --to -1h30m
+  klamm group reset billing words:3 --to +1
   klamm group reset billing-v2 --to-group billing
   klamm group delete-offsets billing words
   klamm group delete billing
@@ -41,8 +46,11 @@ pub(super) struct Group {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List groups
+    /// List groups with their lag
     List {
+        /// Leave out the lag, which takes several requests for each group
+        #[arg(long)]
+        no_lag: bool,
         #[command(flatten)]
         output: Output,
     },
@@ -59,6 +67,8 @@ enum Action {
         /// Group ids
         #[arg(required = true, value_name = "GROUP", value_parser = super::ask::group_id)]
         groups: Vec<String>,
+        #[command(flatten)]
+        confirm: Confirm,
     },
     /// Reset a group's committed offsets
     Reset(reset::Reset),
@@ -72,6 +82,8 @@ enum Action {
         /// Topics, or single partitions as TOPIC:PARTITION
         #[arg(required = true, value_name = "TOPIC")]
         places: Vec<String>,
+        #[command(flatten)]
+        confirm: Confirm,
     },
 }
 
@@ -80,28 +92,39 @@ impl Group {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
-                Action::List { output } => list(&mut admin, output).await,
+                Action::List { no_lag, output } => list(&mut admin, !no_lag, output).await,
                 Action::Describe { group, output } => describe::describe(&mut admin, &group, output).await,
-                Action::Delete { groups } => delete(&mut admin, &groups).await,
+                Action::Delete { groups, confirm } => delete(&mut admin, &groups, confirm).await,
                 Action::Reset(reset) => reset.run(&mut admin).await,
                 Action::Config(config) => config.run(&mut admin).await,
-                Action::DeleteOffsets { group, places } => reset::delete_offsets(&mut admin, &group, &places).await,
+                Action::DeleteOffsets { group, places, confirm } => reset::delete_offsets(&mut admin, &group, &places, confirm).await,
             }
         })
     }
 }
 
-async fn list(admin: &mut Admin, output: Output) -> Result<(), String> {
-    let (mut rows, mut problems) = (Vec::new(), Vec::new());
+async fn list(admin: &mut Admin, has_lag: bool, output: Output) -> Result<(), String> {
+    let (mut groups, mut problems) = (Vec::new(), Vec::new());
     for at in admin.metadata(Some(&[])).await?.brokers.iter().map(address) {
-        let row = |g: ListedGroup| [g.group_id, g.group_state, if g.group_type.is_empty() { g.protocol_type } else { g.group_type }];
         match groups_at(admin, &at).await {
-            Ok(groups) => rows.extend(groups.into_iter().map(row)),
+            Ok(listed) => {
+                for group in listed {
+                    let progress = if has_lag { briefly(describe::progress(admin, &at, &group.group_id)).await.ok() } else { None };
+                    groups.push((group, progress));
+                }
+            }
             Err(why) => problems.push(format!("cannot list the groups at {at}: {why}")),
         }
     }
-    rows.shared_sort();
-    let table = Table::new(["GROUP", "STATE", "TYPE"], rows.into_iter().map(|row| row.map(Into::into)));
+    groups.shared_sort_by(|a, b| a.0.group_id.cmp(&b.0.group_id));
+    let bounds = lag::bounds(admin, groups.iter().filter_map(|(_, progress)| progress.as_ref())).await.unwrap_or_default();
+    let rows = groups.iter().map(|(group, progress)| {
+        let lags = progress.as_ref().map(|progress| progress.lags(&bounds)).filter(|lags| !lags.is_empty());
+        let lag: Option<i64> = lags.and_then(|lags| lags.into_values().sum());
+        let kind = if group.group_type.is_empty() { &group.protocol_type } else { &group.group_type };
+        [json!(group.group_id), json!(group.group_state), json!(kind), json!(lag)]
+    });
+    let table = Table::new(["GROUP", "STATE", "TYPE", "LAG"], rows);
     if problems.is_empty() || !table.is_empty() {
         output.list(&table, "no groups yet; `klamm consume TOPIC --group NAME` creates one");
     }
@@ -116,7 +139,20 @@ async fn groups_at(admin: &mut Admin, at: &Address) -> Result<Vec<ListedGroup>, 
     accept("refused", response.error_code, None).map(|()| response.groups)
 }
 
-async fn delete(admin: &mut Admin, groups: &[String]) -> Result<(), String> {
+async fn delete(admin: &mut Admin, groups: &[String], confirm: Confirm) -> Result<(), String> {
+    let mut losses = Vec::new();
+    for group in groups {
+        let name = printable(group);
+        match reset::State::read(admin, group).await {
+            Ok(state) if confirm.dry_run && state.members.is_none() => return Err(format!("there is no group `{name}`")),
+            Ok(state) if confirm.dry_run && state.members > Some(0) => return Err(format!("cannot delete `{name}`: it has members")),
+            Ok(state) => losses.push(format!("{name}: this deletes the group, and its offsets in {} partition(s)", state.offsets.len())),
+            Err(why) => losses.push(format!("{name}: cannot count its offsets: {why}")),
+        }
+    }
+    if !confirm.approve(&losses)? {
+        return Ok(());
+    }
     let mut refused = Vec::new();
     for group in groups {
         let at = admin.coordinator(group).await?;

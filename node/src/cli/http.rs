@@ -29,9 +29,8 @@ impl Pages {
         let protection = Protection::of_node(config)?;
         let listener = TcpListener::bind(at).await.map_err(cannot)?;
         let bound = listener.local_addr().map_err(cannot)?;
-        if !protection.has_logins() && config.given.get(AUTHORIZER).is_some_and(|class| !class.is_empty()) {
-            warn!("the HTTP port shows all topics and groups, and sets the log level, without a login; set `http.basic.auth.users`");
-        } else if protection.has_logins() && protection.scheme() == "http" && !bound.ip().is_loopback() {
+        let takes_logins = protection.has_logins() || config.given.get(AUTHORIZER).is_some_and(|class| !class.is_empty());
+        if takes_logins && protection.scheme() == "http" && !bound.ip().is_loopback() {
             warn!("passwords reach the HTTP port unencrypted; set `http.ssl.enable=true`");
         }
         let address = format!("{}://{bound}", protection.scheme());

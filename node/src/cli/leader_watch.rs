@@ -9,6 +9,8 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(2500);
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// Parts of the errors with which a broker refuses a login or a certificate that it had accepted before.
+const REFUSALS: [&str; 2] = ["SASL login failed", "alert "];
 
 /// Warns once about each problem, until the command ends.
 pub(super) fn spawn(like: &Admin, topics: Vec<String>, partition: Option<i32>) {
@@ -19,6 +21,7 @@ pub(super) fn spawn(like: &Admin, topics: Vec<String>, partition: Option<i32>) {
             tokio::time::sleep(INTERVAL).await;
             let problems = match admin.metadata(Some(&topics)).await {
                 Ok(metadata) => problems(&mut admin, &metadata, partition).await,
+                Err(why) if REFUSALS.iter().any(|refusal| why.contains(refusal)) => vec![why],
                 // The client may still reach the leaders.
                 Err(_) => continue,
             };

@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -18,8 +19,19 @@ pub(super) struct Logging {
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     log_format: LogFormat,
     /// Log level: error, warn, info, debug or trace, or a filter such as klamm=debug [default: $RUST_LOG, or info]
-    #[arg(long, value_name = "LEVEL")]
+    #[arg(long, value_name = "LEVEL", value_parser = filter)]
     log_level: Option<String>,
+}
+
+/// A misspelled level would be read as the name of a module, and turn off all other logging.
+fn filter(text: &str) -> Result<String, &'static str> {
+    let is_understood =
+        |directive: &str| directive.contains('=') || directive.starts_with("klamm") || directive.parse::<LevelFilter>().is_ok();
+    if !text.is_empty() && text.split(',').all(is_understood) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected error, warn, info, debug or trace, or a filter such as klamm=debug")
+    }
 }
 
 impl Logging {

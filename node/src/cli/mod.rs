@@ -1,11 +1,16 @@
 //! The command line, with one file per command. Help texts show examples, and errors say what to do next.
 
+#[macro_use]
+mod terminal;
+
 mod acl;
 mod ask;
 mod bench;
 mod check;
 mod cluster;
 mod configs;
+mod configure;
+mod confirm;
 mod consume;
 mod container;
 mod descriptors;
@@ -19,6 +24,7 @@ mod log_dirs;
 mod logging;
 mod offsets;
 mod output;
+mod position;
 mod prepare;
 mod produce;
 mod program;
@@ -32,6 +38,7 @@ mod signals;
 mod time;
 mod topic;
 mod transaction;
+mod undated;
 mod user;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -105,6 +112,7 @@ enum Command {
 type Failure = Vec<String>;
 
 pub fn main() -> ExitCode {
+    crate::sys::fs::private::restrict_umask();
     let done = match Cli::parse_from(command_first(std::env::args_os().collect())).command {
         Command::Serve(serve) => serve.run(),
         Command::Format(format) => format.run(),

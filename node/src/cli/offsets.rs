@@ -1,9 +1,9 @@
 //! Finds the partitions and offsets that a command's arguments name.
 
 use super::ask::{accept, briefly, leader};
+use super::position::{Base, Position};
 use super::time;
 use crate::client::admin::{Admin, unexpected_response};
-use crate::clock::Clock;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::collections::{SharedSort as _, SortedMap};
@@ -14,11 +14,11 @@ use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsReque
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
+/// The log start offsets and the log end offsets.
+pub(super) type Bounds = (Offsets, Offsets);
 
 /// Partitions in one request.
 const BATCH: usize = 1000;
-/// The start of 2011 in milliseconds. No smaller number is taken for a time.
-const PLAUSIBLE_TIME_MIN: i64 = 1_293_840_000_000;
 
 /// The offset of each partition at `time`, which may be one of Kafka's special ones. Asks each partition's leader.
 async fn offsets_at(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp) -> Result<Offsets, String> {
@@ -40,7 +40,7 @@ async fn list(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp, read
 }
 
 /// Like [`bounds`], but warns about the partitions whose leaders do not respond at once, and leaves them out.
-pub(super) async fn known_bounds(admin: &mut Admin, parts: &[TopicPartition]) -> Result<(Offsets, Offsets), String> {
+pub(super) async fn known_bounds(admin: &mut Admin, parts: &[TopicPartition]) -> Result<Bounds, String> {
     let (leaders, mut problems) = by_leader(admin, parts).await?;
     let (mut starts, mut ends) = (Offsets::new(), Offsets::new());
     for (at, parts) in &leaders {
@@ -119,75 +119,75 @@ pub(super) async fn partitions_of_all(admin: &mut Admin, places: &[String]) -> R
 
 /// The partitions that `TOPIC` or `TOPIC:PARTITION` names.
 pub(super) async fn partitions(admin: &mut Admin, place: &str) -> Result<Vec<TopicPartition>, String> {
-    if let Some((topic, partition)) = place.rsplit_once(':') {
-        let partition = partition.parse().map_err(|_| format!("`{place}`: expected TOPIC or TOPIC:PARTITION"))?;
-        return Ok(vec![TopicPartition::new(topic, partition)]);
-    }
-    let metadata = admin.metadata(Some(&[place.to_owned()])).await?;
+    let (name, only) = match place.rsplit_once(':') {
+        Some((name, number)) => (name, Some(number.parse::<i32>().map_err(|_| format!("`{place}`: expected TOPIC or TOPIC:PARTITION"))?)),
+        None => (place, None),
+    };
     let mut parts = Vec::new();
-    for topic in &metadata.topics {
-        accept(&format!("`{place}`"), topic.error_code, None)?;
-        parts.extend(topic.partitions.iter().map(|p| TopicPartition::new(place, p.partition_index.0)));
+    for topic in admin.metadata(Some(&[name.to_owned()])).await?.topics {
+        accept(&format!("`{name}`"), topic.error_code, None)?;
+        parts.extend(topic.partitions.iter().map(|p| TopicPartition::new(name, p.partition_index.0)));
+    }
+    parts.retain(|part| only.is_none_or(|only| part.partition.0 == only));
+    if let Some(only) = only.filter(|_| parts.is_empty()) {
+        return Err(format!("`{name}` has no partition {only}; run `klamm topic describe {name}` to see its partitions"));
     }
     parts.shared_sort();
     Ok(parts)
 }
 
-/// The log start offsets and the log end offsets.
-pub(super) async fn bounds(admin: &mut Admin, parts: &[TopicPartition]) -> Result<(Offsets, Offsets), String> {
+pub(super) async fn bounds(admin: &mut Admin, parts: &[TopicPartition]) -> Result<Bounds, String> {
     Ok((offsets_at(admin, parts, Timestamp(-2)).await?, offsets_at(admin, parts, Timestamp(-1)).await?))
 }
 
-/// The offsets that the value of `option` names: `earliest`, `latest`, an offset, which is returned as it is, or a time.
-pub(super) async fn resolve(
-    admin: &mut Admin,
-    (starts, ends): &(Offsets, Offsets),
-    option: &str,
-    position: &str,
-) -> Result<Offsets, String> {
-    match (position, position.parse::<i64>(), time::parse(position)) {
-        ("earliest", ..) => Ok(starts.clone()),
-        ("latest", ..) => Ok(ends.clone()),
-        (_, Ok(offset), _) => Ok(ends.keys().map(|part| (part.clone(), Offset(offset))).collect()),
-        // Negative times have special meanings.
-        (.., Some(time)) => {
-            let found = offsets_at(admin, &Vec::from_iter(ends.keys().cloned()), time.max(Timestamp(0))).await?;
-            // Without a record at or after the time, it is the end.
-            Ok(ends.iter().map(|(part, end)| (part.clone(), *found.get(part).filter(|offset| offset.0 >= 0).unwrap_or(end))).collect())
-        }
-        (.., None) => {
-            Err(format!("`{option} {position}`: expected earliest, latest, an offset, or a time such as 2026-11-23T08:00:00Z or -1h"))
-        }
-    }
+/// The number of offsets from `from` up to `to`, in the partitions that both have.
+pub(super) fn distance(from: &Offsets, to: &Offsets) -> i64 {
+    from.iter().filter_map(|(part, from)| Some(to.get(part)?.since(*from).max(0))).sum()
 }
 
-/// Like [`resolve`], for a position to read from. `-N` counts back from the end. A position outside a log moves to its nearer end, with a warning.
-pub(super) async fn read_positions(
-    admin: &mut Admin,
-    bounds: &(Offsets, Offsets),
-    option: &str,
-    position: &str,
-) -> Result<Offsets, String> {
-    let (starts, ends) = bounds;
-    let is_time =
-        |number: &i64| (PLAUSIBLE_TIME_MIN..=Clock::new().now().wall.0).contains(number) && ends.values().all(|end| end.0 < *number);
-    let as_time = position.parse().ok().filter(is_time).map(|millis| time::format(Timestamp(millis)));
-    if let Some(time) = &as_time {
-        eprintln!("klamm: warning: no partition has offset {position}; reading it as a time in milliseconds, {time}");
+/// Reads a number of milliseconds as a time, unless a log has that offset.
+pub(super) fn settle(position: Position, ends: &Offsets) -> Result<Position, String> {
+    let Position::Millis(time) = position else { return Ok(position) };
+    let number = time.0;
+    if ends.values().any(|end| end.0 >= number) {
+        return Err(format!("{number} could be an offset or a Unix time; write `offset:{number}` or `@{number}`"));
     }
-    let position = as_time.as_deref().unwrap_or(position);
-    let is_by_time = position.parse::<i64>().is_err() && time::parse(position).is_some();
-    let mut offsets = resolve(admin, bounds, option, position).await?;
-    for (part, offset) in &mut offsets {
-        let (start, end) = (starts[part], ends[part]);
-        let wanted = if offset.0 < 0 { Offset(end.0.saturating_add(offset.0)) } else { *offset };
+    eprintln!("klamm: warning: no partition has offset {number}; reading it as a time in milliseconds, {}", time::format(time));
+    Ok(Position::Time(time))
+}
+
+/// The offsets at a position, which may be outside the logs. `current` has a group's offsets.
+pub(super) async fn resolve(admin: &mut Admin, bounds: &Bounds, current: Option<&Offsets>, position: Position) -> Result<Offsets, String> {
+    let (starts, ends) = bounds;
+    let (base, shift) = match position {
+        Position::Offset(offset) => return Ok(ends.keys().map(|part| (part.clone(), offset)).collect()),
+        Position::Time(time) | Position::Millis(time) => {
+            let found = offsets_at(admin, &Vec::from_iter(ends.keys().cloned()), time).await?;
+            // Without a record at or after the time, it is the end.
+            let offset = |part, end| *found.get(part).filter(|offset| offset.0 >= 0).unwrap_or(end);
+            return Ok(ends.iter().map(|(part, end)| (part.clone(), offset(part, end))).collect());
+        }
+        Position::Relative(Base::Earliest, shift) => (starts, shift),
+        Position::Relative(Base::Latest, shift) => (ends, shift),
+        Position::Relative(Base::Current, shift) => (current.ok_or("`current` needs a group; write `earliest` or `latest`")?, shift),
+        Position::Forward(count) => (current.unwrap_or(starts), count),
+        Position::Backward(count) => (ends, -count),
+    };
+    let shifted = |part: &TopicPartition| match base.get(part) {
+        Some(offset) => Ok((part.clone(), Offset(offset.0.saturating_add(shift)))),
+        None => Err(format!("the group has no offset in {part} to count from; write `earliest+N` or `latest-N`")),
+    };
+    ends.keys().map(shifted).collect()
+}
+
+/// Moves each offset that is outside its log to the nearer end, with a warning. A consumer would follow `auto.offset.reset` from there.
+pub(super) fn clamp(offsets: &mut Offsets, (starts, ends): &Bounds) {
+    for (part, offset) in offsets {
+        let (wanted, start, end) = (*offset, starts[part], ends[part]);
         *offset = wanted.min(end).max(start);
         if wanted != *offset {
             let side = if wanted < start { "before the start" } else { "beyond the end" };
-            eprintln!("klamm: warning: {part}: `{option} {position}` is {side} of the log; using offset {offset}");
-        } else if is_by_time && wanted == end {
-            eprintln!("klamm: warning: {part}: no record at or after {position}; using the end offset {end}");
+            eprintln!("klamm: warning: {part}: the position is {side} of the log; using offset {offset}");
         }
     }
-    Ok(offsets)
 }

@@ -1,17 +1,18 @@
 //! Prints results as tables or as JSON.
 
+use super::terminal;
 use clap::Args;
 use serde_json::Value;
-use std::io::{self, Write as _};
+use std::io;
 
-/// Like `println!`, but a command goes on quietly if its output is piped to a program that has ended.
+/// Prints a line. A command goes on quietly if its output is piped to a program that has ended.
 macro_rules! outln {
     ($($text:tt)*) => { $crate::cli::output::line(format_args!($($text)*)) };
 }
 pub(super) use outln;
 
 pub(super) fn line(text: std::fmt::Arguments<'_>) {
-    if let Err(error) = writeln!(io::stdout(), "{text}")
+    if let Err(error) = terminal::write_line(io::stdout(), text)
         && error.kind() != io::ErrorKind::BrokenPipe
     {
         eprintln!("klamm: cannot write to standard output: {error}");
@@ -19,9 +20,9 @@ pub(super) fn line(text: std::fmt::Arguments<'_>) {
     }
 }
 
-/// A name that a client chose, with its control characters escaped.
+/// A name that a client chose, on one line and with its control and direction characters escaped, wherever it is printed.
 pub(super) fn printable(name: &str) -> String {
-    name.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
+    name.chars().map(|c| if terminal::is_unsafe(c) { c.escape_debug().to_string() } else { c.to_string() }).collect()
 }
 
 #[derive(Clone, Copy, Debug, Args)]

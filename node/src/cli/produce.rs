@@ -1,21 +1,26 @@
 //! `klamm produce`: one record for each line of standard input.
 
+mod destination;
+mod lines;
 mod transaction;
 
 use super::Failure;
 use super::ask::{Bootstrap, REACH_TIMEOUT, accept, run};
-use super::record_json;
+use super::record_json::{self, Input};
 use crate::client::admin::Admin;
 use crate::client::driver::{Client, Machine};
 use crate::clock::Clock;
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use destination::Destination;
 use klamm_core::client::io::Common;
 use klamm_core::client::producer::{Acks, Command, Config, Event, NewRecord, Partitioner, Producer, Token, Why, transactional};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
+use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{Header, Payload};
+use lines::Lines;
 use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +30,6 @@ use tokio::sync::mpsc;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Chunks that are read ahead.
 const CHUNKS_AHEAD: usize = 4;
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Keys of a client's file that would change the result, and the options that stand for them.
 const UNUSED_KEYS: [(&str, &str); 6] = [
@@ -44,7 +48,7 @@ Examples:
   seq 5 | klamm produce words
   printf 'k1:one\\nk2:two\\n' | klamm produce words -k :
   klamm produce words --compression zstd --acks all < lines.txt
-  klamm consume words --from-beginning -e -f json | klamm produce copy -f json
+  klamm consume words --from-beginning -e -f json | klamm produce copy -f json --partitioner input
   klamm produce words --transactional-id import < lines.txt
 
 Exits with status 0 only if every record was acknowledged, and the transaction, if any, was committed.")]
@@ -57,11 +61,11 @@ pub(super) struct Produce {
     /// Compression codec
     #[arg(short = 'z', long, default_value = "none", value_name = "CODEC")]
     compression: CompressionArg,
-    /// Partitioning strategy
-    #[arg(long, default_value = "built-in", value_name = "STRATEGY")]
-    partitioner: PartitionerArg,
+    /// Partitioning strategy [default: built-in; a line of JSON keeps its partition if its key belongs there, and is refused otherwise]
+    #[arg(long, value_name = "STRATEGY")]
+    partitioner: Option<PartitionerArg>,
     /// Write to this partition instead of using the partitioner
-    #[arg(short = 'p', long, value_name = "NUMBER")]
+    #[arg(short = 'p', long, value_name = "NUMBER", value_parser = clap::value_parser!(i32).range(0..))]
     partition: Option<i32>,
     /// Separator between key and value; `\t` is a tab. Without it, records have no key
     #[arg(short = 'k', long, value_name = "TEXT", value_parser = separator)]
@@ -75,6 +79,9 @@ pub(super) struct Produce {
     /// Input format
     #[arg(short = 'f', long, default_value = "value", value_name = "FORMAT")]
     format: Format,
+    /// What to do with the timestamps of JSON input
+    #[arg(long, default_value = "check", value_name = "MODE")]
+    timestamps: Timestamps,
     /// How long to wait for more records before sending a batch, in ms
     #[arg(long, default_value_t = 5, value_name = "MS")]
     linger: u64,
@@ -99,13 +106,40 @@ enum Format {
     Json,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Timestamps {
+    /// Keep them, but refuse those that are not in milliseconds, and copied records that the topic's retention would delete
+    Check,
+    /// Keep them, whatever they are
+    Keep,
+    /// Replace them with the current time
+    Now,
+}
+
+/// Fails if a timestamp is a recent time only in another unit.
+fn check_unit(Timestamp(number): Timestamp) -> Result<(), String> {
+    let unit = match number {
+        100_000_000..10_000_000_000 => "seconds",
+        100_000_000_000_000.. => "microseconds or nanoseconds",
+        _ => return Ok(()),
+    };
+    Err(format!("the timestamp {number} seems to be in {unit}, but must be in milliseconds; convert it, or add `--timestamps keep`"))
+}
+
 fn header(text: &str) -> Result<Header, &'static str> {
     let (name, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     Ok(Header { name: name.to_owned().into(), value: Some(value.to_owned().into()) })
 }
 
-fn separator(text: &str) -> Result<String, std::convert::Infallible> {
-    Ok(if text == "\\t" { "\t" } else { text }.to_owned())
+fn separator(text: &str) -> Result<String, &'static str> {
+    match text.as_bytes() {
+        b"\\t" => Ok("\t".to_owned()),
+        [] => Err("the separator is empty"),
+        [b'\\', next, ..] if next.is_ascii_alphanumeric() => {
+            Err("the only escape is \\t; pass the character itself, as with $'\\x01' in Bash")
+        }
+        _ => Ok(text.to_owned()),
+    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -129,9 +163,9 @@ pub(super) enum CompressionArg {
     Zstd,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum PartitionerArg {
-    /// Hash the key; spread records without a key evenly by bytes (KIP-794)
+    /// Hash the key as Java's client does; spread records without a key evenly by bytes (KIP-794)
     BuiltIn,
     /// Hash the key; round-robin for records without a key
     KeyHash,
@@ -139,6 +173,10 @@ pub(super) enum PartitionerArg {
     UniformSticky,
     /// Round-robin; ignores the key
     RoundRobin,
+    /// Hash the key as librdkafka does by default
+    Crc32,
+    /// Keep the `partition` of each line of JSON
+    Input,
 }
 
 impl AcksArg {
@@ -166,7 +204,8 @@ impl CompressionArg {
 impl PartitionerArg {
     pub(super) fn partitioner(self) -> Partitioner {
         match self {
-            Self::BuiltIn => Partitioner::BuiltIn,
+            Self::BuiltIn | Self::Input => Partitioner::BuiltIn,
+            Self::Crc32 => Partitioner::Crc32,
             Self::KeyHash => Partitioner::KeyHash,
             Self::UniformSticky => Partitioner::UniformSticky,
             Self::RoundRobin => Partitioner::RoundRobin,
@@ -249,9 +288,12 @@ pub(super) fn words(why: Why) -> String {
 }
 
 impl Produce {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(mut self) -> Result<(), Failure> {
         if self.format == Format::Json && self.key_separator.is_some() {
             return Err(vec!["`--key-separator` cannot be used with `--format json`".to_owned()]);
+        }
+        if self.partitioner == Some(PartitionerArg::Input) && (self.format != Format::Json || self.partition.is_some()) {
+            return Err(vec!["`--partitioner input` requires `--format json`, and cannot be used with `--partition`".to_owned()]);
         }
         let admin = self.bootstrap.admin()?;
         let mut common = Common::new(admin.bootstrap().to_vec());
@@ -260,7 +302,8 @@ impl Produce {
         let of_file =
             of_file.transpose().map_err(|_| vec!["`max.request.size` in the client's file: expected a number of bytes".to_owned()])?;
         let defaults = Config::new(common);
-        let max_request_size = self.max_request_size.or(of_file).map_or(defaults.max_request_size, |size| size as usize);
+        self.max_request_size = self.max_request_size.or(of_file);
+        let max_request_size = self.max_request_size.map_or(defaults.max_request_size, |size| size as usize);
         let config = Config {
             max_request_size,
             buffer_memory: defaults.buffer_memory.max(max_request_size.saturating_mul(2)),
@@ -269,7 +312,7 @@ impl Produce {
             linger: Duration::from_millis(self.linger),
             batch_size: self.batch_size,
             compression: self.compression.codec(),
-            partitioner: self.partitioner.partitioner(),
+            partitioner: self.partitioner.unwrap_or(PartitionerArg::BuiltIn).partitioner(),
             ..defaults
         };
         let Some(id) = &self.transactional_id else { return run(self.produce(admin, config)) };
@@ -286,43 +329,41 @@ impl Produce {
         super::leader_watch::spawn(admin, vec![self.topic.clone()], self.partition);
         let mut input = read_stdin();
         let topic: Arc<str> = self.topic.as_str().into();
-        let mut rest = BytesMut::new();
-        let (mut open, mut number) = (true, 0_u64);
+        let mut lines = Lines::new(self.max_request_size.unwrap_or(1 << 20) as usize);
+        let (mut open, mut destination) = (true, None);
         while open && !(S::STOPS_AT_FAILURE && tally.first_failure.is_some()) {
             tokio::select! {
                 biased;
                 chunk = input.recv() => match chunk {
-                    Some(chunk) => rest.extend_from_slice(&chunk?),
+                    Some(chunk) => lines.push(&chunk?)?,
                     None => open = false,
                 },
                 () = client.turn() => {}
             }
-            while let Some(mut line) = next_line(&mut rest, !open) {
-                number += 1;
-                if number == 1 && line.starts_with(BYTE_ORDER_MARK) {
-                    line.advance(BYTE_ORDER_MARK.len());
-                }
-                if self.format == Format::Json && line.trim_ascii().is_empty() {
-                    continue;
-                }
-                let record = self.record(&topic, Token(tally.sent), line).map_err(|why| format!("line {number}: {why}"))?;
+            let (mut inputs, invalid) = self.parse(&mut lines, !open);
+            // A mistake in the options shows in the first lines, so all that are at hand are checked before one is sent.
+            self.check(admin, &mut destination, &mut inputs).await?;
+            for (_, Input { payload, timestamp, partition, .. }) in inputs {
+                let partition = partition.or(self.partition.map(PartitionIndex));
+                let record = NewRecord { token: Token(tally.sent), topic: topic.clone(), partition, timestamp, payload };
                 send(client, tally, record).await;
                 tally.sent += 1;
                 // Until the topic's leaders are known, the machine looks at all records again with each new one.
                 while tally.settled() == 0 {
                     match tokio::time::timeout(REACH_TIMEOUT, client.event()).await {
                         Ok(event) => S::count(event, tally),
-                        Err(_) => self.check_destination(admin).await?,
+                        Err(_) => self.check_existence(admin).await?,
                     }
                 }
             }
+            invalid?;
             take_events(client, tally);
         }
         Ok(())
     }
 
     /// Fails if the topic or the partition does not exist. The producer would wait for it until its delivery timeout.
-    async fn check_destination(&self, admin: &mut Admin) -> Result<(), String> {
+    async fn check_existence(&self, admin: &mut Admin) -> Result<(), String> {
         let name = &self.topic;
         // The producer retries if a broker is unreachable.
         for topic in admin.metadata(Some(std::slice::from_ref(name))).await.map(|metadata| metadata.topics).unwrap_or_default() {
@@ -360,17 +401,51 @@ impl Produce {
         }
     }
 
-    fn record(&self, topic: &Arc<str>, token: Token, line: Bytes) -> Result<NewRecord, String> {
-        let split = self.key_separator.as_ref().and_then(|between| Some((find(&line, between.as_bytes())?, between.len())));
-        let (mut payload, timestamp) = match (self.format, split) {
-            (Format::Json, _) => record_json::read(&line)?,
-            (Format::Value, Some((at, width))) => {
-                (Payload { key: Some(line.slice(..at)), value: Some(line.slice(at + width..)), headers: Vec::new() }, None)
+    /// The complete lines with their numbers, up to an invalid one.
+    fn parse(&self, lines: &mut Lines, has_ended: bool) -> (Vec<(u64, Input)>, Result<(), String>) {
+        let mut inputs = Vec::new();
+        while let Some((number, line)) = lines.next(has_ended) {
+            if self.format == Format::Json && line.trim_ascii().is_empty() {
+                continue;
             }
-            (Format::Value, None) => (Payload { value: Some(line), ..Payload::default() }, None),
+            match self.input(line) {
+                Ok(input) => inputs.push((number, input)),
+                Err(why) => return (inputs, Err(format!("line {number}: {why}"))),
+            }
+        }
+        (inputs, Ok(()))
+    }
+
+    fn input(&self, line: Bytes) -> Result<Input, String> {
+        let split = self.key_separator.as_ref().and_then(|between| Some((find(&line, between.as_bytes())?, between.len())));
+        let plain = |key, value| Input { payload: Payload { key, value: Some(value), headers: Vec::new() }, ..Input::default() };
+        let mut input = match (self.format, split) {
+            (Format::Json, _) => record_json::read(&line)?,
+            (Format::Value, Some((at, width))) => plain(Some(line.slice(..at)), line.slice(at + width..)),
+            (Format::Value, None) => plain(None, line),
         };
-        payload.headers.extend(self.headers.iter().cloned());
-        Ok(NewRecord { token, topic: topic.clone(), partition: self.partition.map(PartitionIndex), timestamp, payload })
+        input.payload.headers.extend(self.headers.iter().cloned());
+        match self.timestamps {
+            Timestamps::Check => input.timestamp.filter(|_| !input.is_copy).map_or(Ok(()), check_unit)?,
+            Timestamps::Keep => {}
+            Timestamps::Now => input.timestamp = None,
+        }
+        if self.partitioner == Some(PartitionerArg::Input) && input.partition.is_none() {
+            return Err("`partition` is missing, but `--partitioner input` needs it".to_owned());
+        }
+        Ok(input)
+    }
+
+    /// Describes the topic once a line names a partition or a time.
+    async fn check(&self, admin: &mut Admin, destination: &mut Option<Destination>, inputs: &mut [(u64, Input)]) -> Result<(), String> {
+        for (number, input) in inputs.iter_mut().filter(|(_, input)| input.partition.is_some() || input.timestamp.is_some()) {
+            let destination = match destination {
+                Some(destination) => destination,
+                None => destination.insert(Destination::describe(admin, &self.topic).await?),
+            };
+            destination.check(self, input).map_err(|why| format!("line {number}: {why}"))?;
+        }
+        Ok(())
     }
 }
 
@@ -393,18 +468,8 @@ fn take_events<S: Sender>(client: &mut Client<S>, tally: &mut Tally) {
     }
 }
 
-/// The next line without its end. What stands behind the last line break is a line once the input has ended.
-fn next_line(rest: &mut BytesMut, ended: bool) -> Option<Bytes> {
-    if let Some(at) = rest.iter().position(|b| *b == b'\n') {
-        let line = rest.split_to(at + 1).freeze();
-        let line = line.slice(..if line.ends_with(b"\r\n") { at - 1 } else { at });
-        return Some(line);
-    }
-    (ended && !rest.is_empty()).then(|| rest.split().freeze())
-}
-
 fn find(line: &[u8], between: &[u8]) -> Option<usize> {
-    line.windows(between.len().max(1)).position(|window| window == between)
+    line.windows(between.len()).position(|window| window == between)
 }
 
 /// Reads on a thread of its own, since a terminal or pipe may block for ever.
@@ -425,19 +490,4 @@ fn read_stdin() -> mpsc::Receiver<Result<Bytes, String>> {
         }
     });
     input
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lines_are_cut_at_line_breaks_and_at_the_end() {
-        let mut rest = BytesMut::from("one\r\n\ntwo");
-        assert_eq!(next_line(&mut rest, false).as_deref(), Some(&b"one"[..]));
-        assert_eq!(next_line(&mut rest, false).as_deref(), Some(&b""[..]));
-        assert_eq!(next_line(&mut rest, false), None);
-        assert_eq!(next_line(&mut rest, true).as_deref(), Some(&b"two"[..]));
-        assert_eq!(next_line(&mut rest, true), None);
-    }
 }

@@ -6,11 +6,22 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use klamm_core::client::TopicPartition;
+use klamm_core::id::PartitionIndex;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::record::{Header, Payload, Record};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
+
+/// A line of input.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Input {
+    pub(super) payload: Payload,
+    pub(super) timestamp: Option<Timestamp>,
+    pub(super) partition: Option<PartitionIndex>,
+    /// Whether it was read from a topic, as its `offset` shows.
+    pub(super) is_copy: bool,
+}
 
 pub(super) fn write(part: &TopicPartition, record: &Record) -> Value {
     let Payload { key, value, headers } = &record.payload;
@@ -37,12 +48,15 @@ fn put(object: &mut Value, key: Option<&Bytes>, value: Option<&Bytes>) {
     }
 }
 
-/// Also reads the output of `kcat -J`. Ignores where the record came from. Any other unknown field is an error, because its data would be lost.
-pub(super) fn read(line: &[u8]) -> Result<(Payload, Option<Timestamp>), String> {
+/// Also reads the output of `kcat -J`. An unknown field is an error, because its data would be lost.
+pub(super) fn read(line: &[u8]) -> Result<Input, String> {
     let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
     let mut object: Map<String, Value> = serde_json::from_slice(line).map_err(|_| "expected one JSON object on the line")?;
     keep_nested_values(line, &mut object);
-    object.retain(|name, _| !["topic", "partition", "offset", "tstype", "broker"].contains(&name.as_str()));
+    let partition = object.remove("partition").filter(|it| !it.is_null());
+    let index = |it: Value| it.as_u64().and_then(|number| i32::try_from(number).ok()).ok_or("`partition` must be a number from 0");
+    let (partition, is_copy) = (partition.map(index).transpose()?.map(PartitionIndex), object.contains_key("offset"));
+    object.retain(|name, _| !["topic", "offset", "tstype", "broker"].contains(&name.as_str()));
     for (of_kcat, ours) in [("payload", "value"), ("ts", "timestamp")] {
         if !object.contains_key(ours) {
             object.remove(of_kcat).into_iter().for_each(|value| drop(object.insert(ours.to_owned(), value)));
@@ -59,7 +73,7 @@ pub(super) fn read(line: &[u8]) -> Result<(Payload, Option<Timestamp>), String> 
     };
     let headers = headers.into_iter().flatten().map(header).collect::<Result<_, _>>()?;
     let (key, value) = take(object)?;
-    Ok((Payload { key, value, headers }, timestamp.filter(|ms| *ms >= 0).map(Timestamp)))
+    Ok(Input { payload: Payload { key, value, headers }, timestamp: timestamp.filter(|ms| *ms >= 0).map(Timestamp), partition, is_copy })
 }
 
 /// An object or array as the key or value stands for its own text. Serializing it again would reorder its fields and round its numbers.
@@ -114,7 +128,8 @@ mod tests {
             let headers = kinds.iter().map(|value| Header { name: bytes.clone().unwrap_or_default(), value: value.clone() }).collect();
             let payload = Payload { key: bytes.clone(), value: bytes.clone(), headers };
             let record = Record { offset: Offset(1), timestamp: Timestamp(5), payload: payload.clone() };
-            assert_eq!(read(write(&TopicPartition::new("t", 0), &record).to_string().as_bytes()), Ok((payload, Some(Timestamp(5)))));
+            let expected = Input { payload, timestamp: Some(Timestamp(5)), partition: Some(PartitionIndex(2)), is_copy: true };
+            assert_eq!(read(write(&TopicPartition::new("t", 2), &record).to_string().as_bytes()), Ok(expected));
         }
     }
 
@@ -124,14 +139,15 @@ mod tests {
         let kcat =
             r#"{"topic":"t","partition":0,"offset":1,"tstype":"create","ts":5,"broker":1,"headers":["a","b"],"key":"k","payload":"v"}"#;
         for line in [kcat, r#"{"key": "k", "value": "v", "timestamp": 5, "headers": {"a": "b"}}"#] {
-            assert_eq!(read(line.as_bytes()).as_ref(), Ok(&ours));
+            let input = read(line.as_bytes()).unwrap();
+            assert_eq!((&input.payload, input.timestamp), (&ours.payload, ours.timestamp));
         }
     }
 
     #[test]
     fn an_object_as_the_value_is_sent_as_it_was_written() {
         let value = r#"{"z": 12345678901234567890123, "a": [1.10, "\u00e9"]}"#;
-        let (payload, _) = read(format!(r#"{{"key": [1], "value": {value} }}"#).as_bytes()).unwrap();
+        let Input { payload, .. } = read(format!(r#"{{"key": [1], "value": {value} }}"#).as_bytes()).unwrap();
         assert_eq!((payload.key, payload.value), (Some("[1]".into()), Some(value.into())));
     }
 

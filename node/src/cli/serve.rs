@@ -16,7 +16,7 @@ use crate::identity::{self, Found, NamedDisk};
 use crate::preflight::{self, Inspection};
 use crate::security::Security;
 use crate::server::node::Viewer;
-use crate::store::{CLEAN_FILE, Identity, takeover};
+use crate::store::{CLEAN_FILE, Identity, MetaProperties, takeover};
 use crate::sys::{bulk, host};
 use crate::{Node, Sizes, Stopped, World};
 use clap::Args;
@@ -61,7 +61,7 @@ pub(super) struct Serve {
     /// Set a property
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
-    /// Data directory, if no FILE is given [default: ./klamm-data]
+    /// Data directory, if no FILE is given; a new or empty one is formatted [default: ./klamm-data]
     #[arg(long, value_name = "DIR", conflicts_with = "file")]
     data: Option<PathBuf>,
     /// Reject unknown keys and unresolved variables instead of warning about them
@@ -301,6 +301,7 @@ async fn first_start(config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Ident
 
 /// The folders of `log.dirs`, made if need be. The node can do without all but the one that holds the metadata log.
 fn disks_to_serve(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
+    require_log_dirs(config)?;
     let open = |(at, dir): (usize, &PathBuf)| match Disk::new(dir) {
         Ok(disk) => Ok((dir.clone(), disk)),
         Err(_) if at != usize::from(config.metadata_dir.0) => Ok((dir.clone(), Disk::as_is(dir))),
@@ -314,12 +315,26 @@ fn disks_to_serve(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
 
 /// The folders of `log.dirs`, made if need be.
 pub(super) fn disks(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
+    require_log_dirs(config)?;
     let open = |dir: &PathBuf| {
         Disk::new(dir).map(|disk| (dir.clone(), disk)).map_err(|e| {
             format!("cannot create {}: {e}; use another directory in `log.dirs`, or give this user write permission", dir.display())
         })
     };
     config.log_dirs.iter().map(open).collect()
+}
+
+/// Kafka's default is in the temporary directory, which the system cleans. It is used only if it is formatted already.
+fn require_log_dirs(config: &Config) -> Result<(), String> {
+    if ["log.dirs", "log.dir"].iter().any(|key| config.given.get(key).is_some()) {
+        return Ok(());
+    }
+    let default = config.log_dirs[0].display();
+    if !config.log_dirs[0].join(MetaProperties::FILE).exists() {
+        return Err(format!("`log.dirs` is not set; set it to a lasting directory. The system may delete the default, {default}"));
+    }
+    warn!("`log.dirs` is not set, so the data is in {default}, where the system may delete it; stop the node, move it and set `log.dirs`");
+    Ok(())
 }
 
 /// The environment of one of the `nodes` that run in this process.
@@ -340,5 +355,24 @@ pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>, nodes: usize) 
             let _context = handle.enter();
             crate::sys::blocking::spawn_thread("store".to_owned(), store)
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::given::Given;
+
+    #[test]
+    fn the_default_log_directory_is_used_only_if_it_is_formatted() {
+        let default = std::env::temp_dir().join(format!("klamm-default-dir-{}", std::process::id()));
+        let config = Config { log_dirs: vec![default.clone()], ..crate::config::read(Given::default()).unwrap().config };
+        for refused in [disks(&config), disks_to_serve(&config)] {
+            assert!(refused.unwrap_err().contains("`log.dirs` is not set") && !default.exists());
+        }
+        std::fs::create_dir(&default).unwrap();
+        std::fs::write(default.join(MetaProperties::FILE), "").unwrap();
+        assert_eq!(disks_to_serve(&config).unwrap().len(), 1);
+        std::fs::remove_dir_all(&default).unwrap();
     }
 }

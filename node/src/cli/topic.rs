@@ -1,8 +1,12 @@
 //! `klamm topic`: create, list, describe, grow, trim, delete, configure.
 
+mod trim;
+
 use super::Failure;
-use super::ask::{Bootstrap, accept, briefly, leader, run};
+use super::ask::{Bootstrap, accept, briefly, run};
 use super::configs::{self, TOPIC, pair};
+use super::configure::Target;
+use super::confirm::{Confirm, records};
 use super::log_dirs::LogDirs;
 use super::offsets;
 use super::output::{Output, Table, ids, outln, printable};
@@ -15,12 +19,13 @@ use klamm_core::id::Uuid;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use klamm_core::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use serde_json::{Value, json};
 
 /// `ConfigSource` of a value that the topic itself has.
 const DYNAMIC_TOPIC: i8 = 1;
+/// Configs of Kafka 3.9 that a topic may still have, although brokers no longer describe them.
+const REMOVED_KEYS: [&str; 3] = ["message.downconversion.enable", "message.format.version", "message.timestamp.difference.max.ms"];
 /// How long a broker may take to have it done everywhere.
 const TIMEOUT_MS: i32 = 30_000;
 
@@ -33,9 +38,12 @@ Examples:
   klamm topic list
   klamm topic describe words
   klamm topic grow words -P 12
-  klamm topic configure words --set retention.ms=3600000 --unset cleanup.policy
+  klamm topic configure words --set retention.ms=3600000 --dry-run
+  klamm topic configure words --unset max.message.bytes
   klamm topic trim words --before 2026-11-23 --dry-run
-  klamm topic delete words")]
+  klamm topic delete words
+
+A command that deletes records counts them first, and asks if it runs on a terminal.")]
 pub(super) struct Topic {
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -89,25 +97,23 @@ enum Action {
         /// New total number of partitions
         #[arg(short = 'P', long, value_name = "COUNT")]
         partitions: i32,
+        /// Allow an internal topic. Its groups or transactions then lose their state
+        #[arg(long)]
+        internal: bool,
     },
     /// Delete the oldest records of a topic
     #[command(visible_alias = "delete-records")]
-    Trim {
-        /// Topic, or a single partition as TOPIC:PARTITION
-        #[arg(value_name = "TOPIC")]
-        place: String,
-        /// Delete the records before this position: an offset, a time such as 2026-11-23T08:00:00Z, -7d, or latest
-        #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
-        before: String,
-        /// Show the new log start offsets without deleting anything
-        #[arg(long)]
-        dry_run: bool,
-    },
+    Trim(trim::Trim),
     /// Delete topics and all their records
     Delete {
         /// Topic names
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+        /// Allow internal topics, which hold the state of all groups and transactions
+        #[arg(long)]
+        internal: bool,
+        #[command(flatten)]
+        confirm: Confirm,
     },
     /// Change a topic's configuration
     Configure {
@@ -119,6 +125,11 @@ enum Action {
         /// Remove a topic config, reverting to the broker's default
         #[arg(long, value_name = "KEY")]
         unset: Vec<String>,
+        /// Also remove keys that this release does not know
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        confirm: Confirm,
     },
 }
 
@@ -132,10 +143,12 @@ impl Topic {
                 }
                 Action::List { internal, output } => list(&mut admin, internal, output).await,
                 Action::Describe { names, all, output } => describe(&mut admin, &names, all, output).await,
-                Action::Trim { place, before, dry_run } => trim(&mut admin, &place, &before, dry_run).await,
-                Action::Grow { name, partitions } => grow(&mut admin, name, partitions).await,
-                Action::Delete { names } => delete(&mut admin, names).await,
-                Action::Configure { name, set, unset } => configure(&mut admin, name, &set, unset).await,
+                Action::Trim(trim) => trim.run(&mut admin).await,
+                Action::Grow { name, partitions, internal } => grow(&mut admin, name, partitions, internal).await,
+                Action::Delete { names, internal, confirm } => delete(&mut admin, names, internal, confirm).await,
+                Action::Configure { name, set, unset, force, confirm } => {
+                    configure(&mut admin, &name, (&set, &unset), force, confirm).await
+                }
             }
         })
     }
@@ -228,42 +241,17 @@ async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output
     Ok(())
 }
 
-async fn trim(admin: &mut Admin, place: &str, before: &str, dry_run: bool) -> Result<(), String> {
-    if super::time::parse(before).is_some_and(|time| time > crate::clock::Clock::new().now().wall) {
-        return Err(format!("`--before {before}` is in the future; to delete all records, use `--before latest`"));
-    }
-    let parts = offsets::partitions(admin, place).await?;
-    let bounds = offsets::bounds(admin, &parts).await?;
-    let wanted = offsets::resolve(admin, &bounds, "--before", before).await?;
-    if let Some((part, offset)) = wanted.iter().find(|(part, offset)| offset.0 < 0 || **offset > bounds.1[*part]) {
-        return Err(format!("offset {offset} is not in {part}, which ends at {}; nothing was deleted", bounds.1[part]));
-    }
-    let metadata = admin.metadata(Some(&Vec::from_iter(parts.first().map(|part| part.topic.to_string())))).await?;
-    if let Some(part) = parts.first().filter(|_| dry_run) {
-        let settings = configs::describe(admin, None, TOPIC, &part.topic).await.unwrap_or_default();
-        if settings.iter().any(|it| it.name == "cleanup.policy" && it.value.as_deref().is_some_and(|policy| policy.trim() == "compact")) {
-            return accept(&format!("cannot delete records of {part}"), ErrorCode::POLICY_VIOLATION, Some("the topic is only compacted"));
-        }
-    }
-    for (part, offset) in wanted {
-        let (start, offset) = (bounds.0[&part], offset.max(bounds.0[&part]));
-        if !dry_run {
-            let partitions = vec![DeleteRecordsPartition { partition_index: part.partition, offset }];
-            let request = DeleteRecordsRequest {
-                topics: vec![DeleteRecordsTopic { name: part.topic.to_string(), partitions }],
-                timeout_ms: TIMEOUT_MS,
-            };
-            let response = admin.send_to(&leader(&metadata, &part)?, Request::DeleteRecords(request), 2).await?;
-            let Response::DeleteRecords(response) = response else { return Err(unexpected_response(&response)) };
-            let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
-            results.try_for_each(|result| accept(&format!("cannot delete records of {part}"), result.error_code, None))?;
-        }
-        outln!("{part}: the log start offset {} from {start} to {offset}", if dry_run { "would move" } else { "moved" });
-    }
-    Ok(())
+/// Apache Kafka would carry out the request.
+async fn refuse_internal(admin: &mut Admin, names: &[String], verb: &str) -> Result<(), String> {
+    let topics = admin.metadata(Some(names)).await?.topics;
+    let Some(name) = topics.into_iter().filter(|topic| topic.is_internal).find_map(|topic| topic.name) else { return Ok(()) };
+    Err(format!("cannot {verb} `{name}`: it is an internal topic, and groups or transactions would lose their state; --internal allows it"))
 }
 
-async fn grow(admin: &mut Admin, name: String, count: i32) -> Result<(), String> {
+async fn grow(admin: &mut Admin, name: String, count: i32, allows_internal: bool) -> Result<(), String> {
+    if !allows_internal {
+        refuse_internal(admin, std::slice::from_ref(&name), "grow").await?;
+    }
     let topic = CreatePartitionsTopic { name, count, assignments: None };
     let request = CreatePartitionsRequest { topics: vec![topic], timeout_ms: TIMEOUT_MS, validate_only: false };
     let response = admin.send(Request::CreatePartitions(request), 3).await?;
@@ -275,7 +263,30 @@ async fn grow(admin: &mut Admin, name: String, count: i32) -> Result<(), String>
     Ok(())
 }
 
-async fn delete(admin: &mut Admin, names: Vec<String>) -> Result<(), String> {
+/// What the deletion of a topic destroys. Fails if there is no such topic.
+async fn contents(admin: &mut Admin, name: &str) -> Result<String, String> {
+    let parts = offsets::partitions(admin, name).await?;
+    let (starts, ends) = offsets::known_bounds(admin, &parts).await?;
+    let count = Some(offsets::distance(&starts, &ends)).filter(|_| starts.len() == parts.len() && ends.len() == parts.len());
+    Ok(format!("{name}: this deletes {} in {} partition(s)", records(count), parts.len()))
+}
+
+async fn delete(admin: &mut Admin, names: Vec<String>, allows_internal: bool, confirm: Confirm) -> Result<(), String> {
+    if !allows_internal {
+        refuse_internal(admin, &names, "delete").await?;
+    }
+    let mut losses = Vec::new();
+    for name in &names {
+        match contents(admin, name).await {
+            Ok(loss) => losses.push(loss),
+            Err(why) if confirm.dry_run => return Err(why),
+            // This broker may not know a new topic yet.
+            Err(why) => losses.push(format!("{name}: cannot count its records: {why}")),
+        }
+    }
+    if !confirm.approve(&losses)? {
+        return Ok(());
+    }
     let topics = names.iter().map(|name| DeleteTopicState { name: Some(name.clone()), topic_id: Uuid::ZERO }).collect();
     // Each version reads one of the two lists.
     let request = DeleteTopicsRequest { topics, topic_names: names, timeout_ms: TIMEOUT_MS };
@@ -292,13 +303,21 @@ async fn delete(admin: &mut Admin, names: Vec<String>) -> Result<(), String> {
     if refused.is_empty() { Ok(()) } else { Err(refused.join("\n")) }
 }
 
-async fn configure(admin: &mut Admin, name: String, set: &[String], unset: Vec<String>) -> Result<(), String> {
+async fn configure(
+    admin: &mut Admin,
+    name: &str,
+    (set, unset): (&[String], &[String]),
+    force: bool,
+    confirm: Confirm,
+) -> Result<(), String> {
     if set.is_empty() && unset.is_empty() {
         return Err(format!(
             "nothing to change; use `--set KEY=VALUE` or `--unset KEY` (`klamm topic describe {name} --all` lists the keys)"
         ));
     }
-    configs::alter(admin, None, TOPIC, std::slice::from_ref(&name), &configs::changes(set, &unset)?).await?;
-    outln!("configured {name}");
-    Ok(())
+    let changes = configs::changes(set, unset)?;
+    // The broker checks the keys that are set.
+    let is_known = |key: &str| force || klamm_core::config::topic::key(key).is_some() || REMOVED_KEYS.contains(&key);
+    configs::check_keys(admin, None, (TOPIC, name), &changes[set.len()..], is_known).await?;
+    Target { kind: TOPIC, name, at: None }.configure(admin, &changes, confirm).await
 }

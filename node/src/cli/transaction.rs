@@ -4,6 +4,7 @@ mod partition;
 
 use super::Failure;
 use super::ask::{self, Bootstrap, accept, briefly, refusal, run};
+use super::confirm::Confirm;
 use super::output::{Output, Table, columns, outln, printable};
 use super::produce::seed;
 use super::time;
@@ -80,6 +81,8 @@ enum Action {
         /// Do not check that the transaction hangs. If it does not, its other partitions may still commit
         #[arg(long, requires = "partition")]
         force: bool,
+        #[command(flatten)]
+        confirm: Confirm,
     },
 }
 
@@ -91,10 +94,10 @@ impl Transaction {
                 Action::List { state, output } => list(&mut admin, state, output).await,
                 Action::Describe { id, output } => describe(&mut admin, &id, output).await,
                 Action::Producers { partition, output } => partition::describe(&mut admin, &partition, output).await,
-                Action::Abort { id: Some(id), .. } => fence(&mut admin, &id).await,
-                Action::Abort { id: None, partition, start_offset, force } => {
+                Action::Abort { id: Some(id), confirm, .. } => fence(&mut admin, &id, confirm).await,
+                Action::Abort { id: None, partition, start_offset, force, confirm } => {
                     let (partition, start) = partition.zip(start_offset).expect("the parser requires both without an id");
-                    partition::abort(&mut admin, &partition, Offset(start), force).await
+                    partition::abort(&mut admin, &partition, Offset(start), force, confirm).await
                 }
             }
         })
@@ -184,15 +187,18 @@ async fn describe(admin: &mut Admin, id: &str, output: Output) -> Result<(), Str
 }
 
 /// Starts a producer with this id, as `kafka-transactions forceTerminateTransaction` does.
-async fn fence(admin: &mut Admin, id: &str) -> Result<(), String> {
+async fn fence(admin: &mut Admin, id: &str, confirm: Confirm) -> Result<(), String> {
     // A producer would create an id that does not exist.
     let at = admin.transaction_coordinator(id).await?;
     let before = state(admin, &at, id).await?;
+    let (name, count) = (printable(id), partitions(&before).count());
+    if !confirm.approve(&[format!("`{name}`: this fences its producer, and aborts its open records in {count} partition(s)")])? {
+        return Ok(());
+    }
     let mut config = Config::new(producer::Config::new(Common::new(admin.bootstrap().to_vec())), id);
     config.transaction_timeout = Duration::from_millis(before.transaction_timeout_ms.unsigned_abs().into());
     let mut client =
         Client::with_connector(TransactionalProducer::new(config, seed()), Clock::new(), "klamm-transaction", admin.connector().clone());
-    let name = printable(id);
     if let Event::Failed(code) = client.event().await {
         return Err(refusal(&format!("cannot fence the producer of `{name}`"), code, None));
     }

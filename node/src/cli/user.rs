@@ -2,6 +2,7 @@
 
 use super::Failure;
 use super::ask::{Bootstrap, accept, ask_any, run};
+use super::confirm::Confirm;
 use super::output::{Output, Table, outln, printable};
 use super::scram::{self, ITERATIONS_DEFAULT};
 use crate::client::admin::{Admin, unexpected_response};
@@ -65,6 +66,8 @@ enum Action {
         /// Delete the password for this mechanism only
         #[arg(short = 'm', long, value_parser = scram::mechanism)]
         mechanism: Option<Scram>,
+        #[command(flatten)]
+        confirm: Confirm,
     },
 }
 
@@ -75,7 +78,7 @@ impl User {
             match self.action {
                 Action::Set { name, mechanism, iterations } => set(&mut admin, &name, mechanism, iterations).await,
                 Action::List { output } => list(&mut admin, output).await,
-                Action::Delete { name, mechanism } => delete(&mut admin, &name, mechanism).await,
+                Action::Delete { name, mechanism, confirm } => delete(&mut admin, &name, mechanism, confirm).await,
             }
         })
     }
@@ -104,8 +107,8 @@ fn read_password() -> Result<Secret, String> {
 
 async fn set(admin: &mut Admin, name: &str, only: Option<Scram>, iterations: i32) -> Result<(), String> {
     let password = read_password()?;
-    // A request may name a user only once. This connection stays logged in, even if it is the user's own.
-    for scram in Scram::ALL.into_iter().filter(|scram| only.is_none_or(|only| only == *scram)) {
+    // A request may name a user only once.
+    for scram in mechanisms(admin).into_iter().filter(|scram| only.is_none_or(|only| only == *scram)) {
         let salt = Bytes::copy_from_slice(&scram::random_bytes());
         let salted_password = Bytes::copy_from_slice(scram.salt_password(&password, &salt, iterations).expose());
         let upsertion = ScramCredentialUpsertion { name: name.to_owned(), mechanism: scram.code(), iterations, salt, salted_password };
@@ -115,7 +118,7 @@ async fn set(admin: &mut Admin, name: &str, only: Option<Scram>, iterations: i32
     Ok(())
 }
 
-async fn delete(admin: &mut Admin, name: &str, only: Option<Scram>) -> Result<(), String> {
+async fn delete(admin: &mut Admin, name: &str, only: Option<Scram>, confirm: Confirm) -> Result<(), String> {
     let mut found = describe(admin, Some(name)).await?;
     found.retain(|(_, scram, _)| only.is_none_or(|only| only == *scram));
     if found.is_empty() {
@@ -124,12 +127,21 @@ async fn delete(admin: &mut Admin, name: &str, only: Option<Scram>) -> Result<()
             printable(name)
         ));
     }
-    for (_, scram, _) in found {
+    if !confirm.approve(&[format!("{}: this deletes {} password(s)", printable(name), found.len())])? {
+        return Ok(());
+    }
+    for scram in mechanisms(admin).into_iter().filter(|scram| found.iter().any(|(_, known, _)| known == scram)) {
         let deletion = ScramCredentialDeletion { name: name.to_owned(), mechanism: scram.code() };
         alter(admin, name, AlterUserScramCredentialsRequest { deletions: vec![deletion], upsertions: Vec::new() }).await?;
         outln!("deleted the {} password of {}", scram.name(), printable(name));
     }
     Ok(())
+}
+
+/// The mechanism of this command's own login comes last, because a change of that password ends its connection.
+fn mechanisms(admin: &Admin) -> [Scram; 2] {
+    let is_sha256 = admin.connector().scram_login().is_some_and(|(_, scram)| scram == Scram::Sha256);
+    if is_sha256 { [Scram::Sha512, Scram::Sha256] } else { Scram::ALL }
 }
 
 async fn alter(admin: &mut Admin, name: &str, request: AlterUserScramCredentialsRequest) -> Result<(), String> {

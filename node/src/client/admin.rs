@@ -23,8 +23,6 @@ use std::io;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-pub use crate::compat::admin::{unexpected, unexpected_extension};
-
 /// How long a broker may take to answer, unless told otherwise.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// A bootstrap broker that takes longer to connect to is tried again after the others.

@@ -215,7 +215,6 @@ impl<M: Machine> Client<M> {
                 }
                 Effect::Close { conn, why: _ } => drop(self.links.remove(&conn)),
                 Effect::Event(event) => self.events.push_back(event),
-                _ => unreachable!("the driver handles every effect of its core"),
             }
         }
     }

@@ -4,5 +4,5 @@ pub mod admin;
 pub mod driver;
 mod link;
 
-pub use crate::compat::client::{Client, Machine};
 pub use crate::security::connector::Connector;
+pub use driver::Client;

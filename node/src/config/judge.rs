@@ -1,5 +1,5 @@
 //! Sorts the given keys into errors and warnings. Like Kafka, klamm starts despite keys that it does not know or use. It refuses a setting
-//! that asks for protection it cannot give, and a likely misspelling of a durability or security key.
+//! that asks for protection it cannot give, and a likely misspelling of a durability, retention or security key.
 //!
 //! Which keys there are is core's table. TLS and SASL settings are validated when `crate::security` loads them.
 
@@ -7,7 +7,7 @@ use super::given::{Given, Origin};
 use super::providers::PROVIDERS;
 use super::{bucket, listeners, secrets};
 use klamm_core::config::known::{self, Class};
-use klamm_core::config::{ineffective, remote};
+use klamm_core::config::{ineffective, protective, remote};
 use klamm_core::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
 
 /// The keys that ask for protection, and what would be missing.
@@ -19,7 +19,7 @@ const PROTECTIONS: &[(&str, &str)] = &[
     ("transaction.two.phase.commit.enable", "klamm does not support two-phase commit (KIP-939)"),
 ];
 
-/// Besides the TLS and SASL keys, these must not fall back to their defaults because of a typo.
+/// Besides the TLS and SASL keys and those that delete data, these must not fall back to their defaults because of a typo.
 const CRITICAL: &[&str] = &[
     ALLOW_EVERYONE,
     AUTHORIZER,
@@ -28,17 +28,16 @@ const CRITICAL: &[&str] = &[
     "http.basic.auth.users",
     "http.ssl.enable",
     "listener.security.protocol.map",
+    "log.cleaner.enable",
     "log.durability",
     "log.flush.interval.messages",
     "log.flush.interval.ms",
-    "min.insync.replicas",
     "offsets.topic.replication.factor",
     "security.inter.broker.protocol",
     "share.coordinator.state.topic.min.isr",
     "share.coordinator.state.topic.replication.factor",
     "transaction.state.log.min.isr",
     "transaction.state.log.replication.factor",
-    "unclean.leader.election.enable",
 ];
 
 /// A typo in one of these is critical if no key of its group is set. The data would go to another directory, or the node would open a
@@ -254,19 +253,37 @@ fn why_fatal(given: &Given, key: &str, value: &str, nearest: Option<(&str, usize
     {
         return Some("did you mean the prefix `listener.name.`? Correct or remove it: the key affects security".to_owned());
     }
-    let (name, _) = nearest.filter(|(_, edits)| *edits <= NEAR_MISS)?;
+    if nearest.is_none_or(|(_, edits)| edits > NEAR_MISS) {
+        let name = meant_retention_key(&normalized(key))?;
+        return Some(format!("did you mean `{name}`? Correct or remove it: that key decides when data is deleted"));
+    }
+    let (name, _) = nearest?;
     match key.strip_prefix(BITNAMI_PREFIX) {
         Some(meant) if given.get(meant) == Some(value) => None,
         Some(_) => (!has_roles || name == "listeners" || is_critical(given, name))
             .then(|| "klamm does not read the KAFKA_CFG_* variables of Bitnami's image; remove `CFG_` from the name".to_owned()),
         None => is_critical(given, name)
-            .then(|| format!("did you mean `{name}`? Correct or remove it: that key affects durability or security")),
+            .then(|| format!("did you mean `{name}`? Correct or remove it: that key affects durability, retention or security")),
     }
+}
+
+/// The key that is meant by the name of a topic config, or by a retention with a unit that does not exist.
+fn meant_retention_key(key: &str) -> Option<&'static str> {
+    let of_topic = |name: &str| protective::topic_name(name).is_some_and(|topic| strsim::osa_distance(key, topic) <= NEAR_MISS);
+    let stem = key.strip_prefix("log.").unwrap_or(key).rsplit_once('.').map_or(key, |(stem, _)| stem);
+    let has_other_unit = match stem {
+        "retention" => Some("log.retention.ms"),
+        "local.retention" => Some("log.local.retention.ms"),
+        "offsets.retention" => Some("offsets.retention.minutes"),
+        _ => None,
+    };
+    protective::keys().find(|name| of_topic(name)).or(has_other_unit)
 }
 
 fn is_critical(given: &Given, name: &str) -> bool {
     let is_missing = ESSENTIAL.iter().any(|group| group.contains(&name) && !group.iter().any(|key| given.is_set(key)));
-    is_missing || CRITICAL.contains(&name) || known::is_tls_or_sasl(name) || known::class(name) == Some(Class::Refused)
+    let deletes = protective::keys().any(|key| key == name);
+    is_missing || deletes || CRITICAL.contains(&name) || known::is_tls_or_sasl(name) || known::class(name) == Some(Class::Refused)
 }
 
 /// Case, the kind of separator, and the prefixes of a listener and of Bitnami's image do not count.

@@ -1,6 +1,7 @@
 //! A bucket in a local or mounted folder (`file://`).
 
 use super::errors;
+use crate::sys::fs::private;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -51,6 +52,13 @@ impl Folder {
         } else if had_marker {
             return Err(io::Error::other(format!("the file {MARKER} has disappeared from {root}; check that its volume is mounted")));
         }
+        Ok(())
+    }
+
+    /// Closes the top folder of an object to other users, and with it all that an older release has written there. The root may be shared.
+    pub(super) fn make_private(&self, key: &str) -> io::Result<()> {
+        // The folder may belong to another user, and some network file systems have no modes.
+        let _ = private::revoke(&self.root.join(key.split_once('/').map_or(key, |(top, _)| top)));
         Ok(())
     }
 

@@ -77,7 +77,10 @@ impl Store {
         match op {
             RemoteOp::Put { key, content, is_exclusive } => {
                 let mode = if is_exclusive { PutMode::Create } else { PutMode::Overwrite };
-                self.objects.put_opts(&Path::parse(key)?, content.into_iter().collect(), mode.into()).await?;
+                self.objects.put_opts(&Path::parse(&key)?, content.into_iter().collect(), mode.into()).await?;
+                if let Some(folder) = &self.folder {
+                    folder.run(move |folder| folder.make_private(&key)).await?;
+                }
             }
             RemoteOp::Get { key } => return self.objects.get(&Path::parse(key)?).await?.bytes().await.map(RemoteReply::Content),
             RemoteOp::GetRanges { key, ranges } => return self.get_ranges(Path::parse(key)?, ranges).await.map(RemoteReply::Ranges),
@@ -85,7 +88,7 @@ impl Store {
             RemoteOp::Delete { keys } => self.delete(stream::iter(keys).map(|key| Ok(Path::parse(key)?)).boxed()).await?,
             RemoteOp::DeleteAll { dir } => self.delete_all(Path::parse(dir)?).await?,
             RemoteOp::Copy { from, to } => self.objects.copy(&Path::parse(from)?, &Path::parse(to)?).await?,
-            RemoteOp::FindTime { .. } | _ => unreachable!("not a request to the store"),
+            RemoteOp::FindTime { .. } => unreachable!("not a request to the store"),
         }
         Ok(RemoteReply::Done)
     }

@@ -62,6 +62,13 @@ impl Refusals {
     }
 
     #[cfg(feature = "http")]
+    pub(crate) fn denied(&self, event: &SecurityEvent) {
+        if self.count() {
+            log(event);
+        }
+    }
+
+    #[cfg(feature = "http")]
     pub(crate) fn total(&self) -> u64 {
         self.0.lock().expect("nobody panics while holding it").total
     }

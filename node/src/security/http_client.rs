@@ -2,8 +2,9 @@
 
 use crate::security::tls::Trust;
 use hyper::{Method, StatusCode};
+use klamm_core::time::Timestamp;
 use reqwest::Url;
-use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -13,6 +14,9 @@ use std::time::Duration;
 
 /// The largest response body that is read.
 const BODY_BYTES_MAX: usize = 1 << 20;
+/// The limits of a pause that a server asks for.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// A request.
 #[derive(Debug)]
@@ -32,7 +36,7 @@ pub struct Question<'a> {
 /// # Errors
 /// One line: the URL is invalid, the connection failed, or there was no response within `wait`.
 pub async fn ask(question: Question<'_>, wait: Duration) -> Result<StatusCode, String> {
-    Client::new(Trust::new(None, false)?)?.send(question, wait).await
+    Client::new(Trust::new(None, false)?)?.request(question, wait).await.map(|response| response.status())
 }
 
 /// Like [`ask`], and also returns the response body.
@@ -71,11 +75,7 @@ impl Client {
         Ok(Self { remote: builder().build().map_err(failed)?, loopback: builder().no_proxy().build().map_err(failed)? })
     }
 
-    pub(crate) async fn send(&self, question: Question<'_>, wait: Duration) -> Result<StatusCode, String> {
-        self.request(question, wait).await.map(|response| response.status())
-    }
-
-    /// Like `send`, and reads the response body.
+    /// Like `request`, and reads the response body.
     pub(crate) async fn fetch(&self, question: Question<'_>, wait: Duration) -> Result<(StatusCode, String), String> {
         let target = origin(question.url);
         let (mut response, mut body) = (self.request(question, wait).await?, Vec::new());
@@ -88,7 +88,7 @@ impl Client {
         Ok((response.status(), String::from_utf8_lossy(&body).into_owned()))
     }
 
-    async fn request(&self, question: Question<'_>, wait: Duration) -> Result<reqwest::Response, String> {
+    pub(crate) async fn request(&self, question: Question<'_>, wait: Duration) -> Result<reqwest::Response, String> {
         let url = Url::parse(question.url).map_err(|e| format!("invalid URL: {e}"))?;
         let target = origin(question.url);
         if has_login(question.url) && is_exposed(question.url) {
@@ -102,6 +102,20 @@ impl Client {
             Err(e) => Err(format!("{target}: {}", cause(e))),
         }
     }
+}
+
+/// The pause that a rate-limited or overloaded server asks for, in seconds or until a date (RFC 9110, section 10.2.3).
+pub(crate) fn requested_pause(status: StatusCode, headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
+    let retry_after = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+    if status != StatusCode::TOO_MANY_REQUESTS && (status != StatusCode::SERVICE_UNAVAILABLE || retry_after.is_none()) {
+        return None;
+    }
+    let parse = |text: &str| {
+        let date = || jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok();
+        let until_date = || Some(Duration::from_millis(date()?.as_millisecond().saturating_sub(now.0).try_into().ok()?));
+        text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).or_else(until_date)
+    };
+    Some(retry_after.and_then(parse).unwrap_or_default().clamp(PAUSE_MIN, PAUSE_MAX))
 }
 
 /// The headers of a request. An error names the header, never its value.
@@ -144,4 +158,20 @@ fn cause(error: reqwest::Error) -> String {
         cause = source;
     }
     cause.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_is_given_in_seconds_or_as_a_date() {
+        let pause = |status, retry_after: Option<&'static str>| {
+            let headers = retry_after.map(|value| (RETRY_AFTER, HeaderValue::from_static(value))).into_iter().collect();
+            requested_pause(StatusCode::from_u16(status).unwrap(), &headers, Timestamp(10_000)).map(|pause| pause.as_secs())
+        };
+        let values = [Some("30"), Some("Thu, 01 Jan 1970 00:01:00 GMT"), Some("0"), Some("soon"), None, Some("999999")];
+        assert_eq!(values.map(|value| pause(429, value)), [30, 50, 1, 1, 1, 3600].map(Some));
+        assert_eq!([pause(503, Some("5")), pause(503, None), pause(200, Some("5"))], [Some(5), None, None]);
+    }
 }

@@ -4,6 +4,7 @@ use crate::config::given::Given;
 use crate::config::jaas::{self, Options};
 use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
+use crate::security::Distrust;
 use crate::security::audit::Refusals;
 use crate::security::connector::Credentials;
 use crate::security::oauth::Validator;
@@ -26,8 +27,8 @@ pub(crate) struct Listener {
 
 #[derive(Debug)]
 pub(crate) struct Sasl {
-    pub(super) mechanisms: Vec<Mechanism>,
-    pub(super) core: sasl::Listener,
+    pub(crate) mechanisms: Vec<Mechanism>,
+    pub(crate) core: sasl::Listener,
     /// There is one if OAUTHBEARER is enabled.
     pub(crate) validator: Option<Validator>,
     /// `sasl.server.max.receive.size`
@@ -44,8 +45,8 @@ impl Listener {
     }
 
     /// Does the TLS handshake, if there is one. Also returns the user that the client's certificate names. `None` if it fails.
-    pub(crate) async fn accept(&self, reader: Reader, writer: Writer, ip: IpAddr) -> Option<(Reader, Writer, Option<String>)> {
-        let Some(tls) = &self.tls else { return Some((reader, writer, None)) };
+    pub(crate) async fn accept(&self, reader: Reader, writer: Writer, ip: IpAddr) -> Option<(Reader, Writer, Option<String>, Distrust)> {
+        let Some(tls) = &self.tls else { return Some((reader, writer, None, Distrust::default())) };
         Box::pin(tls.accept(reader, writer)).await.inspect_err(|error| self.refusals.handshake_failed(&self.name, ip, error)).ok()
     }
 }

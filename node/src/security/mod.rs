@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod connector;
+mod distrust;
 mod dynamic;
 #[cfg(feature = "http")]
 pub mod http_client;
@@ -11,6 +12,7 @@ pub(crate) mod oauth;
 #[cfg_attr(not(feature = "http"), path = "tls/unavailable.rs")]
 pub(crate) mod tls;
 
+pub(crate) use distrust::Distrust;
 pub(crate) use dynamic::{DynamicSecurity, Gate};
 pub(crate) use listener::Listener;
 
@@ -101,7 +103,9 @@ impl Security {
     pub(crate) fn sasl(&self) -> SaslConfig {
         let listeners =
             (0..).map(ListenerId).zip(self.listeners()).filter_map(|(id, listener)| Some((id, listener.sasl.as_ref()?.core.clone())));
-        SaslConfig::new(listeners.collect(), self.0.failure_delay, random::fill)
+        let logins = [self.to_brokers(), self.to_controllers()].into_iter().filter_map(Connector::scram_login);
+        let node_users = logins.map(|(user, _)| user.to_owned()).collect();
+        SaslConfig::new(listeners.collect(), self.0.failure_delay, random::fill).with_node_users(node_users)
     }
 }
 

@@ -389,7 +389,6 @@ impl Driver {
                     Level::Error => error!(target: LOG_TARGET, "{text}"),
                 },
                 Effect::Halt { why } => return Some(why),
-                _ => unreachable!("the driver handles every effect of its core"),
             }
         }
         None

@@ -266,7 +266,7 @@ impl Node {
             for shut in &stop_accepting {
                 shut.send_replace(true);
             }
-            if matches!(halt, Halt::Stopped | Halt::Unregistered { .. }) {
+            if matches!(halt, Halt::Stopped | Halt::Unregistered { .. } | Halt::Misconfigured { .. }) {
                 store_shutdown.request(clean_mark(durability, driver.broker_epoch()));
             }
             // Lets go of connections and store: each finishes what it has.
@@ -393,7 +393,9 @@ async fn wind_up(halt: Halt, remedy: &str, mut all_left: mpsc::Receiver<()>, clo
     drop(tokio::time::timeout(FAREWELL, all_left.recv()).await);
     match halt {
         Halt::Stopped => closed.await.map_or_else(Stopped::Failed, |()| Stopped::Clean),
-        Halt::Unregistered { why } => Stopped::Failed(closed.await.err().map_or(why.clone(), |also| format!("{why}; {also}"))),
+        Halt::Unregistered { why } | Halt::Misconfigured { why } => {
+            Stopped::Failed(closed.await.err().map_or(why.clone(), |also| format!("{why}; {also}")))
+        }
         Halt::DirsOffline { why } => {
             Stopped::Failed(format!("{why}; the node cannot run without that log directory. Repair or replace its disk, then restart"))
         }
@@ -405,7 +407,10 @@ async fn wind_up(halt: Halt, remedy: &str, mut all_left: mpsc::Receiver<()>, clo
 
 /// What the operator can do where the metadata log cannot be used.
 fn metadata_remedy(config: &Config, cluster: &str, dir: DirId) -> String {
-    let check = format!("check that the disk of {} works and has free space, then restart", config.log_dirs[usize::from(dir.0)].display());
+    let check = format!(
+        "check that the disk of {} works and has free space and inodes, then restart",
+        config.log_dirs[usize::from(dir.0)].display()
+    );
     let has_fixed_voters = config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
     if initial_voters::is_alone(config) && !has_fixed_voters {
         return format!("{check}. If the log is corrupt, restore a backup, or run `klamm repair` to see what can be salvaged");

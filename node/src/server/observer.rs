@@ -3,11 +3,8 @@
 use klamm_core::broker::{Effect, Input, RecoveredNode, View};
 use std::cell::RefCell;
 
-pub use crate::compat::observer::{Step, set};
-
 /// What a driver does with its broker.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Activity<'a> {
     /// The broker is about to get this input.
     Input(&'a Input),

@@ -179,6 +179,7 @@ pub async fn suite<F: Fs + Clone>(mut fresh: impl FnMut(&str) -> F) {
     snapshots_of_segments_that_are_to_go_hold_nothing_up(&fresh("superseded")).await;
     a_batch_astray_is_not_taken_for_the_next(&fresh("astray")).await;
     a_batch_that_does_not_fit_is_damage(&fresh("misfit")).await;
+    a_region_ends_before_a_corrupt_batch(&fresh("corrupt")).await;
     truncation_cuts_to_a_batch(&fresh("truncate")).await;
     a_restart_drops_everything(&fresh("restart")).await;
     a_clean_end_needs_no_scan(&fresh("clean")).await;
@@ -188,6 +189,7 @@ pub async fn suite<F: Fs + Clone>(mut fresh: impl FnMut(&str) -> F) {
     derived_state_is_rebuilt(&fresh("derived")).await;
     indexes_are_rebuilt(&fresh("indexes")).await;
     leftovers_are_removed(&fresh("leftovers")).await;
+    files_that_only_look_like_leftovers_or_logs_stay(&fresh("lookalikes")).await;
     what_is_somebody_elses_is_passed_over(&fresh("foreign")).await;
     a_directory_is_checked(&fresh("checked")).await;
     clean::the_newest_of_each_key_stays(&fresh("cleaned")).await;
@@ -535,6 +537,29 @@ async fn a_batch_that_does_not_fit_is_damage<F: Fs + Clone>(fs: &F) {
     assert_eq!(s.end_by_load(LOG).await, 60);
 }
 
+/// One batch is larger than the chunks in which a region is read.
+async fn a_region_ends_before_a_corrupt_batch<F: Fs + Clone>(fs: &F) {
+    let mut s = Subject::first(fs).await;
+    s.fill(LOG, 0, 9, 3).await;
+    s.fill(LOG, 9, 30_009, 30_000).await;
+    s.fill(LOG, 30_009, 30_012, 3).await;
+    let file = fs.open("t-0/00000000000000000000.log", Open::Existing).await.expect("its segment");
+    let (small, size) = (u64::from(at_offset(0, 3).header().bytes), file.size().await.expect("known"));
+    let locate = |from| StoreOp::Locate { log: LOG, from: Offset(from), until: ALL, max_bytes: u32::MAX };
+    // The checksum, a timestamp, and the last byte of a batch.
+    for (base, start, flipped) in [(3, small, small + 17), (6, 2 * small, 2 * small + 30), (9, 3 * small, size - small - 1)] {
+        let intact = file.read_at(flipped, 1).await.expect("readable");
+        file.write_at(flipped, &[Bytes::from(vec![intact[0] ^ 1])]).await.expect("written");
+        let Ok(Stored::Located(Some(before))) = s.ask(locate(0)).await else { panic!("the first batch is intact") };
+        assert_eq!((u64::from(before.region.len), before.next), (start, Offset(base)));
+        assert_eq!(before.region.checksum, crc32c::crc32c(&file.read_at(0, start as usize).await.expect("readable")));
+        assert!(matches!(s.ask(locate(base)).await, Err(StoreFault::Damaged { at, .. }) if at == Offset(base)), "byte {flipped}");
+        file.write_at(flipped, &[intact]).await.expect("written");
+    }
+    let Ok(Stored::Located(Some(all))) = s.ask(locate(0)).await else { panic!("it is intact again") };
+    assert_eq!(all.region.checksum, crc32c::crc32c(&file.read_at(0, size as usize).await.expect("readable")));
+}
+
 /// Sealed segments are synced beside other work, and no file is kept open here: what is to be synced next may be gone by then.
 async fn a_segment_may_go_before_its_sync<F: Fs + Clone>(fs: &F) {
     let mut subject = Subject::first_with(fs, Options { open_files: 0, ..OPTIONS }).await;
@@ -795,11 +820,11 @@ async fn leftovers_are_removed<F: Fs + Clone>(fs: &F) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 8, 4).await;
     drop(s);
-    fs.create_dir("u-0.00-delete").await.expect("made");
+    fs.create_dir("u-0.0123456789abcdef0123456789abcdef-delete").await.expect("made");
     for path in [
-        "u-0.00-delete/00000000000000000000.log",
-        "t-0/x.tmp",
-        "top.tmp",
+        "u-0.0123456789abcdef0123456789abcdef-delete/00000000000000000000.log",
+        "t-0/leader-epoch-checkpoint.tmp",
+        "scrub-position.tmp",
         "t-0/00000000000000000009.index",
         "t-0/00000000000000000000.log.deleted",
     ] {
@@ -811,7 +836,32 @@ async fn leftovers_are_removed<F: Fs + Clone>(fs: &F) {
     let root: Vec<_> = root.into_iter().filter(|name| format::checksum::subject(name).is_none()).collect();
     assert_eq!(root, [".lock", super::BOUNDS_FILE, "meta.properties", "recovery-point-offset-checkpoint", "t-0"]);
     let log: Vec<String> = fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
-    assert!(log.iter().all(|name| name != "x.tmp" && !name.ends_with(".deleted") && !name.starts_with("00000000000000000009")), "{log:?}");
+    assert!(
+        log.iter()
+            .all(|name| name != "leader-epoch-checkpoint.tmp" && !name.ends_with(".deleted") && !name.starts_with("00000000000000000009")),
+        "{log:?}"
+    );
+}
+
+async fn files_that_only_look_like_leftovers_or_logs_stay<F: Fs + Clone>(fs: &F) {
+    let mut s = Subject::first(fs).await;
+    s.fill(LOG, 0, 8, 4).await;
+    drop(s);
+    let paths = ["report.tmp", "t-0/notes.tmp", "t-0/notes.deleted", "photos-2024/draft.tmp", "build-1.old-delete/main.o"];
+    for folder in ["photos-2024", "build-1.old-delete"] {
+        fs.create_dir(folder).await.expect("made");
+    }
+    for path in paths {
+        fs.open(path, Open::New).await.expect("made");
+    }
+    let (mut s, found) = Subject::again(fs).await;
+    assert_eq!(found.logs.len(), 1);
+    for path in paths {
+        fs.open(path, Open::Existing).await.expect(path);
+    }
+    assert_eq!(fs.list("photos-2024").await.expect("it stays").len(), 1);
+    s.done(StoreOp::Create { log: LogId(7), dir: DIR, name: "photos-2024".to_owned(), topic: TOPIC }).await;
+    fs.open(&format!("photos-2024.{:032x}-stray/draft.tmp", 0), Open::Existing).await.expect("it has made way for the partition");
 }
 
 /// The node's own output, a backup, a core dump.

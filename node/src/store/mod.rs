@@ -19,7 +19,7 @@
 //! | `recovery` | loading one log from its files |
 //! | `directory` `journal` | online state, recovery points, free space · the journal's files and their replay |
 //! | `segment` | indexes, reading batches, the cache of open files, the segments of a log |
-//! | `format` | file names, checksums, small files, durable bounds |
+//! | `format` | file names and which are the node's own, checksums, small files, durable bounds |
 //! | `completions` `queue` `permits` | outstanding operations · a serial queue · limits on operations that hold files |
 //! | `tasks` `options` `pacer` | the executor · the settings · how much bulk I/O may be in flight |
 
@@ -56,6 +56,9 @@ pub use open::{OpenError, format, properties, put_checkpoint};
 pub use options::Options;
 pub use segment::cache::Files;
 
+#[cfg(feature = "http")]
+pub(crate) use format::ownership::is_volume_entry;
+pub(crate) use format::ownership::{obstacles_to_format, undo_interrupted_format};
 pub(crate) use format::replace::replace;
 pub(crate) use journal::JournalCounters;
 pub(crate) use open::lock_dir;
@@ -80,8 +83,6 @@ use std::marker::PhantomData;
 use std::mem::take;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-
-pub use crate::compat::store::Outcome;
 
 /// A store, and what it found.
 pub struct Opened<F: Fs> {

@@ -8,7 +8,9 @@ use super::format::deletion::remove_folder;
 use super::format::io::{LARGE_BYTES, SMALL_BYTES, read_at_most, read_small, read_text, remove_if_there, sync_dir};
 use super::format::names::{
     CLEAN_FILE, CLEANED, COMPACTED_FILE, CORRUPT, EPOCHS_FILE, LOCK_FILE, POINTS_FILE, RESTART, SWAP, is_deleted_folder, is_log_folder,
+    is_stray_folder,
 };
+use super::format::ownership::{holds_no_log, is_root_file, is_unlinked};
 use super::format::properties::{Identity, MetaProperties};
 use super::format::replace::replace;
 use super::format::replaced::ReplacedSegment;
@@ -21,7 +23,7 @@ use super::router::{Router, Routes};
 use super::segment::cache::OpenFiles;
 use super::tasks::{Tasks, at_most};
 use super::worker::Worker;
-use crate::sys::fs::{AnyFile, AnyFs, Boxed, Fs, is_full};
+use crate::sys::fs::{AnyFile, AnyFs, Boxed, Entry, Fs, is_full};
 use bytes::Bytes;
 use klamm_core::broker::{CATCH_UP_FILE, DIR_IDS_FILE, EPOCH_FILE, ran_with_fsync};
 use klamm_core::collections::{SortedMap, SortedSet};
@@ -70,20 +72,15 @@ pub async fn format<F: Fs>(fs: &F, properties: &MetaProperties) -> io::Result<()
     replace(fs, MetaProperties::FILE, properties.encode().into()).await
 }
 
-/// Puts the first snapshot of the metadata log into a directory that holds none of that log yet.
+/// Puts the first snapshot of the metadata log into an empty directory.
 ///
 /// # Errors
-/// `AlreadyExists` if it does; else as the disk says.
+/// As the disk says.
 pub async fn put_checkpoint<F: Fs>(fs: &F, bytes: Bytes) -> io::Result<()> {
     let fs = &AnyFs::new(fs.clone());
     match fs.create_dir(METADATA_FOLDER).await {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         outcome => outcome?,
-    }
-    let is_log = |name: &str| [".log", CHECKPOINT].iter().any(|end| name.ends_with(end)) && name != FIRST_CHECKPOINT;
-    if let Some(entry) = fs.list(METADATA_FOLDER).await?.iter().find(|entry| is_log(&entry.name)) {
-        let why = format!("{METADATA_FOLDER}/{} is left over from another cluster", entry.name);
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
     }
     replace(fs, &format!("{METADATA_FOLDER}/{FIRST_CHECKPOINT}"), bytes).await?;
     sync_dir(fs, "").await
@@ -243,23 +240,13 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
     let clean = take_mark(&fs).await.map_err(disk)?;
     let bounds = Bounds::read(fs.clone()).await.map_err(disk)?;
     let leftovers = journal::replay(&fs, &bounds).await.map_err(|error| disk(format!("replaying the journal: {error}")))?;
-    let mut ready_logs = Vec::new();
-    let (mut saved, mut has_epoch_file) = (BTreeMap::new(), false);
-    for entry in fs.list("").await.map_err(disk)? {
-        has_epoch_file |= entry.name == EPOCH_FILE;
-        if entry.is_dir && is_deleted_folder(&entry.name) {
-            probe!("recovery removed a folder that was half made or half removed");
-            remove_folder(&fs, &entry.name).await.map_err(disk)?;
-        } else if entry.is_dir && is_log_folder(&entry.name) {
-            ready_logs.push(entry.name);
-        } else if entry.name == BOUNDS_FILE || journal::is_journal_file(&entry.name) || checksum::subject(&entry.name).is_some() {
-            // Not temporary, despite the name.
-        } else if !entry.is_dir && entry.name.ends_with(".tmp") {
-            remove_if_there(&fs, &entry.name).await.map_err(disk)?;
-        } else if !entry.is_dir && ![LOCK_FILE, MetaProperties::FILE].contains(&&*entry.name) {
-            save_other(&fs, &checksums, entry.name, SMALL_BYTES, &mut saved).await.map_err(disk)?;
-        }
-    }
+    let entries = fs.list("").await.map_err(disk)?;
+    let has_epoch_file = entries.iter().any(|entry| entry.name == EPOCH_FILE);
+    let mut saved = read_root(&fs, &entries, &checksums).await.map_err(disk)?;
+    let points = decode_offsets(saved.remove(POINTS_FILE).as_ref());
+    let ready_logs = own_logs(&fs, &entries, |folder| bounds.get(folder).is_some() || points.contains_key(folder)).await;
+    let is_own = |name: &String| is_root_file(name) || is_stray_folder(name) || name.starts_with("journal-");
+    fs.make_private(entries.into_iter().map(|entry| entry.name).filter(is_own).chain(ready_logs.clone()).collect()).await;
     let folders = ready_logs.clone();
     saved.extend(fs.together(|fs| other_files(fs, folders)).await.map_err(disk)?);
     if !saved.contains_key(STARTS_FILE) && !checksums.of(STARTS_FILE).is_empty() {
@@ -276,12 +263,47 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
         }
     }
     let may_have_synced = ran_with_fsync(&saved) || (has_epoch_file && !saved.contains_key(EPOCH_FILE));
-    let (points, starts) = (decode_offsets(saved.remove(POINTS_FILE).as_ref()), decode_offsets(saved.get(STARTS_FILE)));
+    let starts = decode_offsets(saved.get(STARTS_FILE));
     // A bound of which only the end is known can be far too low for a voter to rely on.
     let synced = bounds.get(METADATA_FOLDER).filter(|bound| bound.end > Offset::ZERO && *bound != Bound::up_to(bound.topic, bound.end));
     saved.extend(synced.map(|bound| (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))));
     let dir = Arc::new(Dir::new(id, fs, Some(held), points, bounds));
     Ok(Ready { dir, properties, clean, saved, logs: ready_logs, starts, leftovers, may_have_synced })
+}
+
+/// Reads the small files of a directory, and removes what interrupted operations have left there.
+async fn read_root(fs: &AnyFs, entries: &[Entry], checksums: &Checksums) -> io::Result<BTreeMap<String, Bytes>> {
+    let mut saved = BTreeMap::new();
+    for Entry { name, is_dir, .. } in entries {
+        if *is_dir {
+            if is_deleted_folder(name) {
+                probe!("recovery removed a folder that was half made or half removed");
+                remove_folder(fs, name).await?;
+            }
+        } else if name == BOUNDS_FILE || journal::is_journal_file(name) || checksum::subject(name).is_some() {
+            // Not temporary, despite the name.
+        } else if name.ends_with(".tmp") {
+            if is_root_file(name) {
+                remove_if_there(fs, name).await?;
+            }
+        } else if ![LOCK_FILE, MetaProperties::FILE].contains(&name.as_str()) {
+            save_other(fs, checksums, name.clone(), SMALL_BYTES, &mut saved).await?;
+        }
+    }
+    Ok(saved)
+}
+
+/// The folders of logs. One that `is_known` from the directory's own records counts even if its files are lost.
+async fn own_logs(fs: &AnyFs, entries: &[Entry], is_known: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut logs = Vec::new();
+    for Entry { name, .. } in entries.iter().filter(|entry| entry.is_dir && is_log_folder(&entry.name)) {
+        if !is_known(name) && holds_no_log(fs, name).await {
+            tracing::warn!("ignoring the folder {name} in a log directory: it holds no log");
+        } else {
+            logs.push(name.clone());
+        }
+    }
+    logs
 }
 
 fn check(properties: &MetaProperties, identity: &Identity) -> Result<(), OpenError> {
@@ -323,7 +345,7 @@ async fn save_others(fs: &AnyFs, folder: &str, saved: &mut BTreeMap<String, Byte
         saved.insert(replaced::path(folder, replaced::ALL), Bytes::new());
     }
     for entry in entries {
-        if entry.is_dir || OWN.iter().chain(&RESHAPING).any(|own| entry.name.ends_with(own)) {
+        if entry.is_dir || is_unlinked(&entry.name) || OWN.iter().chain(&RESHAPING).any(|own| entry.name.ends_with(own)) {
             continue;
         }
         let path = format!("{folder}/{}", entry.name);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// What an operation does. Each kind has its own permits, so that syncs never queue behind reads. The holder of an `Open` permit waits for no
-/// other permit, and the holders of the others only for `Open`.
+/// other permit, and the holders of the others only for `Open`, or for `Verify` during a `Read`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Activity {
     /// Opens a file for the cache.
@@ -18,16 +18,18 @@ pub(crate) enum Activity {
     Sync,
     /// Truncates or recovers a log, or syncs all its files to set it aside.
     Recover,
-    /// Reads records into the page cache for a connection. It takes a blocking thread, of which syncs need some.
+    /// Reads records from the disk for a connection. It takes a blocking thread, of which syncs need some.
     Warm,
     /// Creates the folder of a log.
     Create,
+    /// Compares the checksums of a large region. It takes a buffer and a blocking thread.
+    Verify,
 }
 
 /// The permits of one log directory. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Permits {
-    semaphores: Arc<[Arc<Semaphore>; 6]>,
+    semaphores: Arc<[Arc<Semaphore>; 7]>,
     pacer: Arc<Pacer>,
 }
 
@@ -37,7 +39,7 @@ impl Permits {
         let unbounded = if mutant!(DescriptorsUnbounded) { 1 << 20 } else { 0 };
         let share = |divisor: usize, min: usize, max: usize| Arc::new(Semaphore::new((cached_files / divisor).clamp(min, max) + unbounded));
         let fixed = |permits| Arc::new(Semaphore::new(permits));
-        let semaphores = [share(16, 8, 32), share(8, 8, 1_024), share(8, 16, 1_024), share(24, 4, 64), fixed(8), fixed(16)];
+        let semaphores = [share(16, 8, 32), share(8, 8, 1_024), share(8, 16, 1_024), share(24, 4, 64), fixed(8), fixed(16), fixed(16)];
         Self { semaphores: Arc::new(semaphores), pacer: Arc::new(Pacer::new(None)) }
     }
 

@@ -15,6 +15,7 @@ use super::format::inventory::Inventory;
 use super::format::io::{read_at_most, read_text, remove_if_there, sync_dir, sync_file};
 pub use super::format::names::CORRUPT;
 use super::format::names::{CLEAN_FILE, EPOCHS_FILE, Kind, LOCK_FILE, POINTS_FILE, is_log_folder};
+use super::format::ownership::holds_no_log;
 use super::format::replace::replace;
 use super::format::swap::{Compacted, read_compacted, save_compacted};
 use super::journal::{self, Leftovers, Overlay};
@@ -125,8 +126,13 @@ impl<F: Fs> Directory<F> {
     /// # Errors
     /// As the disk reports.
     pub async fn logs(&self) -> io::Result<BTreeSet<String>> {
-        let present = self.fs.list("").await?.into_iter().filter(|entry| entry.is_dir && is_log_folder(&entry.name));
-        Ok(present.map(|entry| entry.name).chain(self.bounds.all().into_keys()).collect())
+        let mut logs: BTreeSet<String> = self.bounds.all().into_keys().collect();
+        for entry in self.fs.list("").await? {
+            if entry.is_dir && is_log_folder(&entry.name) && !holds_no_log(&self.fs, &entry.name).await {
+                logs.insert(entry.name);
+            }
+        }
+        Ok(logs)
     }
 
     /// Reads a whole log without changing it; `None` if it is intact. A torn tail is not damage: the next start truncates it.

@@ -51,7 +51,6 @@ impl Router {
             | StoreOp::Locate { log, .. }
             | StoreOp::Load { log, .. }
             | StoreOp::FindTime { log, .. } => lock(&self.routes.0).get(log).copied().ok_or(StoreFault::Gone),
-            _ => unreachable!("the store handles every operation of its core"),
         }
     }
 

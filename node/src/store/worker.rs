@@ -150,7 +150,6 @@ impl Worker {
                 self.cx.spawner.spawn(async move { cx.finish(op, read_part(&cx.dir, &name, from, max_bytes).await) });
             }
             StoreOp::Space { .. } => self.check_space(op),
-            _ => unreachable!("the store handles every operation of its core"),
         }
     }
 

@@ -9,7 +9,7 @@ pub(crate) use portable::{evict, is_cached, preallocate, prefetch, read_if_cache
 #[cfg(target_os = "linux")]
 mod linux {
     use rustix::fs::{Advice, FallocateFlags, StatFs, fadvise, fallocate, fstatfs};
-    use rustix::io::{Errno, ReadWriteFlags, preadv2};
+    use rustix::io::{ReadWriteFlags, preadv2};
     use rustix::net::SendFlags;
     use std::ffi::{c_int, c_uint};
     use std::io::{self, IoSliceMut};
@@ -29,9 +29,10 @@ mod linux {
         preadv2(file, &mut [IoSliceMut::new(buffer)], at, ReadWriteFlags::NOWAIT).ok()
     }
 
-    /// Whether the page cache holds the byte at `at`, or the file ends before it. Also true where the file system cannot tell.
+    /// Whether the page cache holds the byte at `at`, or the file ends before it. False where the file system cannot tell, as
+    /// overlayfs and FUSE cannot.
     pub(crate) fn is_cached(file: BorrowedFd<'_>, at: u64) -> bool {
-        preadv2(file, &mut [IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT) != Err(Errno::AGAIN)
+        preadv2(file, &mut [IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT).is_ok()
     }
 
     /// Hints that these bytes will be read soon.
@@ -74,16 +75,13 @@ mod portable {
     use std::io;
     use std::os::fd::BorrowedFd;
 
-    /// What a full socket does not take is read again, so the pieces are small.
-    const PIECE_BYTES: usize = 64 << 10;
-
     /// Without a read that cannot wait, every read goes to a thread that may.
     pub(crate) fn read_if_cached(_: BorrowedFd<'_>, _: &mut [u8], _: u64) -> Option<usize> {
         None
     }
 
     pub(crate) fn is_cached(_: BorrowedFd<'_>, _: u64) -> bool {
-        true
+        false
     }
 
     pub(crate) fn prefetch(_: BorrowedFd<'_>, _: u64, _: usize) {}
@@ -99,10 +97,8 @@ mod portable {
         SendFlags::empty()
     }
 
-    pub(crate) fn send_file(socket: BorrowedFd<'_>, file: BorrowedFd<'_>, at: u64, len: usize) -> io::Result<usize> {
-        let mut piece = vec![0; len.min(PIECE_BYTES)];
-        let read = rustix::io::pread(file, &mut piece[..], at)?;
-        if read == 0 { Ok(0) } else { Ok(rustix::net::send(socket, &piece[..read], send_flags(false))?) }
+    pub(crate) fn send_file(_: BorrowedFd<'_>, _: BorrowedFd<'_>, _: u64, _: usize) -> io::Result<usize> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 }
 
@@ -143,6 +139,7 @@ mod tests {
                                 let waiting = sent - received.len() as u64;
                                 receiver.by_ref().take(waiting).read_to_end(&mut received).unwrap();
                             }
+                            Err(error) if error.kind() == ErrorKind::Unsupported && stringify!($system) == "portable" => return,
                             Err(error) => panic!("{error}"),
                         }
                     }
@@ -170,11 +167,18 @@ mod tests {
                     assert_eq!(rustix::fs::fstat(&file).unwrap().st_blocks, 0);
                 }
 
+                /// Like overlayfs and FUSE, procfs rejects reads that must not wait.
+                #[test]
+                #[cfg(target_os = "linux")]
+                fn a_file_system_that_cannot_tell_counts_as_cold() {
+                    assert!(!is_cached(std::fs::File::open("/proc/self/maps").unwrap().as_fd(), 0));
+                }
+
                 #[test]
                 fn a_cached_read_gives_the_right_bytes_or_none() {
                     let (file, mut buffer) = (file_with("read", b"0123456789"), [0; 4]);
                     prefetch(file.as_fd(), 0, 10);
-                    assert!(is_cached(file.as_fd(), 3));
+                    assert_eq!(is_cached(file.as_fd(), 3), read_if_cached(file.as_fd(), &mut buffer, 3).is_some());
                     assert!(read_if_cached(file.as_fd(), &mut buffer, 3).is_none_or(|read| buffer[..read] == *b"3456"));
                 }
             }

@@ -132,7 +132,7 @@ async fn a_request_is_applied_although_its_response_is_lost(cluster: &Cluster) {
     cluster.admin(2).metadata(None).await.expect("other brokers respond");
     let topic = CreatableTopic { name: "unconfirmed".to_owned(), num_partitions: 1, replication_factor: 3, ..CreatableTopic::default() };
     let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false };
-    let error = admin.ask(request.into(), 7).await.unwrap_err();
+    let error = admin.send(request.into(), 7).await.unwrap_err();
     assert!(error.contains("closed the connection"), "{error}");
     cluster.wait_for_earlier_faults();
     assert!(cluster.run("topic list").contains("unconfirmed"));

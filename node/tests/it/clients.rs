@@ -10,9 +10,9 @@ use klamm_core::client::consumer::{self, Consumer, Reset};
 use klamm_core::client::io::{Address, Common};
 use klamm_core::client::producer::{self, NewRecord, Producer, Token};
 use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::record::Payload;
-use klamm_core::wire::{Request, Response};
 
 pub(crate) fn address(text: &str) -> Address {
     let (host, port) = text.rsplit_once(':').expect("host:port");
@@ -22,7 +22,7 @@ pub(crate) fn address(text: &str) -> Address {
 pub(crate) async fn create(broker: &Address, topic: &str) {
     let topic = CreatableTopic { name: topic.to_owned(), num_partitions: 1, replication_factor: 1, ..CreatableTopic::default() };
     let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false };
-    let answer = Admin::new(vec![broker.clone()]).ask(Request::CreateTopics(request), 7).await.expect("an answer");
+    let answer = Admin::new(vec![broker.clone()]).send(Request::CreateTopics(request), 7).await.expect("an answer");
     let Response::CreateTopics(answer) = answer else { panic!("another answer") };
     assert_eq!(answer.topics[0].error_code, ErrorCode::NONE);
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::process::{Command, Stdio};
 
 /// A node with the topic `t`, and its address.
-fn start(name: &str) -> (Site, Process, String) {
+pub(crate) fn start(name: &str) -> (Site, Process, String) {
     let site = Site::new(name, format!("{PLAIN}group.initial.rebalance.delay.ms=0\nauto.create.topics.enable=false\n"));
     site.format().expect("valid properties");
     let mut node = site.serve();
@@ -28,7 +28,7 @@ fn records_survive_a_json_round_trip() {
         json!({ "key": null, "value": "\u{fffd}", "value_base64": "/w==", "timestamp": 5 }),
     ];
     run("produce t -f json", &format!("\u{feff}{}\r\n\r\n{}", records[0], records[1])).unwrap();
-    run("topic create copy", "").unwrap();
+    run("topic create copy -c retention.ms=-1", "").unwrap();
     run("produce copy -f json", &run("consume t --from-beginning -e -f json", "").unwrap()).unwrap();
     let copied = run("consume copy --from-beginning -e -f json", "").unwrap();
     let without_position = |line: &str| {
@@ -63,7 +63,7 @@ fn groups_records_and_broker_configs_are_managed() {
     assert!(run("group delete absent a\nb").unwrap_err().contains("GROUP_ID_NOT_FOUND"));
     assert_eq!(parse(run("group list --json")), json!([]));
 
-    assert!(run("cluster config --unset log.retenton.ms").unwrap().contains("not a known key"));
+    assert!(run("cluster config --unset log.retenton.ms").unwrap_err().contains("not a known key"));
     run("cluster config --set log.retention.ms=5000000").unwrap();
     run("cluster config --broker 3 --set max.connections=500").unwrap();
     let expected = json!([
@@ -95,7 +95,7 @@ fn a_position_outside_the_log_is_understood_or_reported() {
         ("101", "100", Some("beyond the end")),
         ("9223372036854775807", "100", Some("beyond the end")),
         ("-9223372036854775808", "20", Some("before the start")),
-        ("2999-01-01", "100", Some("no record at or after")),
+        ("-0s", "100", Some("no record at or after")),
     ] {
         run("group reset g t --to 60");
         let output = run(&format!("group reset g t --to {position}"));

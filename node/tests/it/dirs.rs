@@ -3,11 +3,11 @@
 use crate::node::{Folder, ask, start_in, stop};
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{LeaderEpoch, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::describe_log_dirs::DescribeLogDirsRequest;
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::{Request, Response};
 use std::path::{Path, PathBuf};
 
 const PARTITIONS: i32 = 4;

@@ -65,6 +65,7 @@ fn large_appends_add_only_their_bytes_also_after_a_truncation() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn what_was_dropped_from_memory_is_cold_until_it_is_warmed() {
     let dir = TempDir::new("cold");
     block_on(async {
@@ -72,6 +73,10 @@ fn what_was_dropped_from_memory_is_cold_until_it_is_warmed() {
         let file = disk.open("a", Open::New).await.unwrap();
         let len = 3 << 20;
         file.write_at(0, &[vec![7; len].into()]).await.unwrap();
+        let probe = rustix::io::preadv2(&file, &mut [std::io::IoSliceMut::new(&mut [0])], 0, rustix::io::ReadWriteFlags::NOWAIT);
+        if probe.is_err() {
+            return assert!(!file.is_warm(0, len), "the file system cannot tell");
+        }
         assert!(file.is_warm(0, len), "just written");
         assert!(file.is_warm(len as u64 - 1, 5), "the file ends in it");
         file.sync().await.unwrap();

@@ -4,7 +4,7 @@ use crate::node::ask;
 use crate::process::{PLAIN, Process, Site};
 use klamm::client::admin::Admin;
 use klamm_core::error::ErrorCode;
-use klamm_core::wire::Response;
+use klamm_core::protocol::Response;
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
@@ -28,7 +28,7 @@ async fn alter(admin: &mut Admin, broker: &str, name: &str, operation: i8, value
     let config = AlterableConfig { name: name.to_owned(), config_operation: operation, value: Some(value.to_owned()) };
     let resource = AlterConfigsResource { resource_type: BROKER, resource_name: broker.to_owned(), configs: vec![config] };
     let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-    let Ok(Response::IncrementalAlterConfigs(response)) = admin.ask(request.into(), 1).await else { panic!("no response") };
+    let Ok(Response::IncrementalAlterConfigs(response)) = admin.send(request.into(), 1).await else { panic!("no response") };
     response.responses[0].error_code
 }
 
@@ -46,7 +46,7 @@ fn serve(site: &Site) -> (Process, String) {
 /// Waits until new connections are served, or until they are rejected.
 async fn await_admission(address: &str, expected: bool) {
     for _ in 0..3_000 {
-        if admin(address).ask(ApiVersionsRequest::default().into(), 0).await.is_ok() == expected {
+        if admin(address).send(ApiVersionsRequest::default().into(), 0).await.is_ok() == expected {
             return;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -109,5 +109,5 @@ async fn an_override_in_the_file_replaces_the_limit_per_address() {
     let site = Site::new("overrides", format!("{PLAIN}max.connections.per.ip=0\nmax.connections.per.ip.overrides=127.0.0.1:5"));
     site.format().expect("valid");
     let (_node, address) = serve(&site);
-    admin(&address).ask(ApiVersionsRequest::default().into(), 0).await.expect("served");
+    admin(&address).send(ApiVersionsRequest::default().into(), 0).await.expect("served");
 }

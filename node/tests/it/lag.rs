@@ -152,7 +152,11 @@ async fn a_group_is_watched_from_joining_to_leaving() {
     let groups = all["groups"].as_array().expect("a list");
     assert_eq!(groups.len(), 1, "what is denied is not shown: {groups:?}");
     assert_eq!((&groups[0]["group"], &groups[0]["has_committed"]), (&json!("billing"), &json!(false)));
-    assert_eq!((&groups[0]["partitions"][0]["client_id"], &groups[0]["partitions"][0]["lag"]), (&json!("bill"), &Value::Null));
+    assert_eq!((&groups[0]["partitions"][0]["client_id"], &groups[0]["partitions"][0]["lag"]), (&json!("bill"), &json!(100)));
+    let summary = &watch.json("/klamm/v1/groups").await["groups"][0];
+    assert_eq!((&summary["worst"], &summary["total_lag"]), (&json!("WARN"), &json!(100)));
+    assert!(watch.has_metric(r#"burrow_kafka_consumer_lag_total{cluster="local",consumer_group="billing"} 100"#).await);
+    assert!(watch.has_metric(r#"burrow_kafka_consumer_status{cluster="local",consumer_group="billing"} 2"#).await);
 
     // It commits, again and again the same: it hangs.
     for count in 1..=3 {

@@ -14,8 +14,8 @@ use klamm_core::client::producer::transactional::{self, Command, Event, Transact
 use klamm_core::client::producer::{self, NewRecord, Token};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{Offset, ProducerEpoch, ProducerId};
+use klamm_core::protocol::Response;
 use klamm_core::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
-use klamm_core::wire::extension::ExtensionResponse;
 use klamm_core::wire::record::Payload;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -142,8 +142,8 @@ async fn an_open_offset_commit_blocks_no_group_and_is_ignored_once_aborted() {
         topics: vec![TxnOffsetCommitRequestTopic { name: "words".to_owned(), partitions }],
         ..Default::default()
     };
-    let response = Admin::new(Vec::new()).ask_extension_at(&address(&broker), &request.into(), 5).await;
-    let Ok(ExtensionResponse::TxnOffsetCommit(response)) = response else { panic!("{response:?}") };
+    let response = Admin::new(Vec::new()).send_to(&address(&broker), request.into(), 5).await;
+    let Ok(Response::TxnOffsetCommit(response)) = response else { panic!("{response:?}") };
     assert_eq!(response.topics[0].partitions[0].error_code, ErrorCode::NONE);
 
     let mut watch = Watch::new(&broker).await;

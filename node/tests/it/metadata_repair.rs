@@ -10,10 +10,10 @@ use rustix::process::Signal;
 use std::ops::RangeInclusive;
 
 const FOLDER: &str = "data/__cluster_metadata-0";
-const ALL: RangeInclusive<usize> = 1..=3;
+pub(crate) const ALL: RangeInclusive<usize> = 1..=3;
 
 /// Nodes 1 to 3. All are brokers, and the first few are voters.
-struct Cluster {
+pub(crate) struct Cluster {
     id: String,
     sites: Vec<Site>,
     nodes: Vec<Option<(Process, String)>>,
@@ -21,7 +21,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(name: &str, voters: usize) -> Self {
+    pub(crate) fn new(name: &str, voters: usize) -> Self {
         let listeners: Vec<_> = (0..voters).map(|_| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
         let ports: Vec<_> = listeners.iter().map(|listener| listener.local_addr().expect("it is bound").port()).collect();
         let voters: Vec<_> = (1..).zip(&ports).map(|(id, port)| format!("{id}@127.0.0.1:{port}")).collect();
@@ -46,7 +46,7 @@ impl Cluster {
         cluster
     }
 
-    fn start(&mut self, ids: RangeInclusive<usize>) {
+    pub(crate) fn start(&mut self, ids: RangeInclusive<usize>) {
         for (id, mut node) in ids.map(|id| (id, self.sites[id - 1].serve())).collect::<Vec<_>>() {
             node.line_after("this broker is unfenced");
             let address = node.address();
@@ -54,28 +54,36 @@ impl Cluster {
         }
     }
 
-    fn stop(&mut self, id: usize) {
+    pub(crate) fn site(&self, id: usize) -> &Site {
+        &self.sites[id - 1]
+    }
+
+    pub(crate) fn process(&self, id: usize) -> &Process {
+        &self.nodes[id - 1].as_ref().expect("it runs").0
+    }
+
+    pub(crate) fn stop(&mut self, id: usize) {
         let (mut node, _) = self.nodes[id - 1].take().expect("it runs");
         node.signal(Signal::TERM);
         assert!(node.wait().success(), "{}", node.output());
     }
 
-    fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         self.nodes.fill_with(|| None);
     }
 
-    fn run(&self, line: &str, input: &str) -> String {
+    pub(crate) fn run(&self, line: &str, input: &str) -> String {
         let logs = || self.nodes.iter().flatten().map(|(node, _)| node.output()).collect::<Vec<_>>().join("\n");
         let outcome = klamm(&self.terminal, &format!("{line} -b {}", self.nodes[0].as_ref().expect("it runs").1), input);
         outcome.unwrap_or_else(|error| panic!("{line} with {input:?}: {error}\n{}", logs()))
     }
 
-    fn read(&self, topic: &str) -> String {
+    pub(crate) fn read(&self, topic: &str) -> String {
         self.run(&format!("consume {topic} --from-beginning -e -f %v"), "")
     }
 
     /// Creates a topic with one record on all nodes.
-    fn create(&self, topic: &str) {
+    pub(crate) fn create(&self, topic: &str) {
         self.run(&format!("topic create {topic} -P 1 -R 3 -c min.insync.replicas=3"), "");
         self.run(&format!("produce {topic}"), "record\n");
     }
@@ -93,18 +101,18 @@ impl Cluster {
         site.write(&segment, bytes);
     }
 
-    fn repair(&self, id: usize, from: &[usize]) -> String {
+    pub(crate) fn repair(&self, id: usize, from: &[usize]) -> String {
         let mut command = self.sites[id - 1].command("repair");
         from.iter().for_each(|other| _ = command.arg("--from").arg(self.sites[other - 1].path("data")));
         self.sites[id - 1].run(command.args(["--apply", "__cluster_metadata-0"])).expect("the repair succeeds")
     }
 
-    fn replace_disk(&self, id: usize) {
+    pub(crate) fn replace_disk(&self, id: usize) {
         std::fs::remove_dir_all(self.sites[id - 1].path("data")).expect("it exists");
         self.sites[id - 1].run(self.sites[id - 1].command("format").args(["--cluster-id", &self.id])).expect("a new directory");
     }
 
-    fn delete_metadata(&self, id: usize) {
+    pub(crate) fn delete_metadata(&self, id: usize) {
         let files = std::fs::read_dir(self.sites[id - 1].path(FOLDER)).expect("it exists").flatten().map(|entry| entry.path());
         files
             .filter(|path| path.extension().is_some_and(|it| it == "log" || it == "checkpoint"))
@@ -120,7 +128,7 @@ impl Cluster {
     }
 
     /// Moves the only partition of a topic, and waits until that is complete.
-    fn assign(&self, topic: &str, replicas: &[i32]) {
+    pub(crate) fn assign(&self, topic: &str, replicas: &[i32]) {
         let partitions =
             vec![ReassignablePartition { replicas: Some(replicas.iter().copied().map(BrokerId).collect()), ..Default::default() }];
         let request = AlterPartitionReassignmentsRequest {
@@ -132,12 +140,12 @@ impl Cluster {
         until(|| self.describe(topic).contains(&format!("\"replicas\":{}", serde_json::json!(replicas))));
     }
 
-    fn describe(&self, topic: &str) -> String {
+    pub(crate) fn describe(&self, topic: &str) -> String {
         parse(Ok(self.run(&format!("topic describe {topic} --json"), ""))).to_string()
     }
 }
 
-fn until(condition: impl Fn() -> bool) {
+pub(crate) fn until(condition: impl Fn() -> bool) {
     assert!((0..3_000).any(|_| {
         std::thread::sleep(std::time::Duration::from_millis(20));
         condition()

@@ -8,7 +8,7 @@ use super::node::{Folder, ask, start, stop};
 use crate::process::KLAMM;
 use klamm::Node;
 use klamm_core::id::{Offset, PartitionIndex};
-use klamm_core::wire::Request;
+use klamm_core::protocol::Request;
 use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use serde_json::{Value, json};
 use servers::{PATIENCE, Server, certificate};
@@ -139,6 +139,23 @@ async fn a_hook_that_closes_its_connection_gets_one_alert_with_its_login_and_one
     let close = server.next();
     assert!(close.starts_with("DELETE /alert "), "{close}");
     assert_eq!(body(&close), json!({ "ids": [body(&open)["id"]], "key": "k" }));
+    stop(setup.node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rate_limited_hook_hears_of_every_group() {
+    let groups = ["a", "b", "c", "d", "e"];
+    let (setup, server) = (Setup::new("hook-limited", &groups.map(|group| (group, "10"))).await, Server::rate_limited(2));
+    let _monitor = setup.monitor(&hook("x", &format!("http://127.0.0.1:{}", server.port), ""));
+    let mut unheard = groups.to_vec();
+    for _ in 0..20 {
+        let notification = body(&server.next());
+        unheard.retain(|group| notification["group"] != *group);
+        if unheard.is_empty() {
+            break;
+        }
+    }
+    assert_eq!(unheard, [""; 0]);
     stop(setup.node).await;
 }
 

@@ -6,7 +6,7 @@ use crate::process::{Process, Site};
 use crate::security::klamm;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
-use klamm_core::wire::Response;
+use klamm_core::protocol::Response;
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
@@ -191,4 +191,26 @@ async fn a_move_between_directories_continues_after_a_restart() {
     let mut node = site.serve();
     assert!(node.line_after("t-0: moved to log directory").ends_with(to));
     assert!(klamm(&terminal, &format!("consume t --from-beginning -e -b {}", node.address()), "").unwrap() == lines);
+}
+
+#[tokio::test]
+async fn a_cluster_that_is_starting_creates_no_topic_with_too_few_replicas() {
+    let mut sites = formatted("starting", 4, 1).into_iter();
+    let controller = sites.next().unwrap();
+    let properties = std::fs::read_to_string(controller.path("server.properties")).unwrap();
+    controller.write("server.properties", properties.replace("broker,controller", "controller").replace("PLAINTEXT://127.0.0.1:0,", ""));
+    let _controller = controller.serve();
+    let first = Node::serve(sites.next().unwrap());
+    first.await_route("/readyz", 200, "ready").await;
+    let terminal = Site::new("starting-terminal", "");
+    let run = |line: &str| klamm(&terminal, &format!("{line} -b {}", first.address), "");
+    assert!(run("topic create t").unwrap_err().contains("Start the other brokers"));
+
+    let mut others: Vec<Node> = sites.map(Node::serve).collect();
+    for node in &others {
+        node.await_route("/readyz", 200, "ready").await;
+    }
+    let _stopped = others.remove(1).stop();
+    run("topic create t").unwrap();
+    others[0].await_route("/safe-to-stop", 503, "would fall below min.insync.replicas, such as t-0").await;
 }

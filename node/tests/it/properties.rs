@@ -3,7 +3,7 @@
 use crate::dynamic_config::describe;
 use crate::node::ask;
 use crate::process::{KLAMM, PLAIN, Site};
-use klamm_core::wire::Response;
+use klamm_core::protocol::Response;
 use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
 use rustix::process::Signal;
 use std::ffi::OsStr;
@@ -69,6 +69,14 @@ fn a_misspelt_durability_or_security_key_is_refused() {
         ("min.insync.replica=2", "min.insync.replicas"),
         ("MIN_INSYNC_REPLICAS=2", "min.insync.replicas"),
         ("log.durabilty=fsync", "log.durability"),
+        ("log.retention.hour=8760", "log.retention.hours"),
+        ("log.retention.days=365", "log.retention.ms"),
+        ("retention.ms=-1", "log.retention.ms"),
+        ("retention.bytes=-1", "log.retention.bytes"),
+        ("log.cleanup.polcy=compact", "log.cleanup.policy"),
+        ("cleanup.policy=compact", "log.cleanup.policy"),
+        ("offset.retention.minutes=99999", "offsets.retention.minutes"),
+        ("delete.topics.enable=false", "delete.topic.enable"),
         ("authoriser.class.name=a.B", "authorizer.class.name"),
         ("listener.name.public.ssl.client.auht=required", "ssl.client.auth"),
     ] {
@@ -245,7 +253,8 @@ fn a_misplaced_secret_is_not_shown() {
         let protocol = if lines.starts_with("ssl.") { "SSL" } else { "SASL_PLAINTEXT" };
         let lines =
             lines.replace("SECRET", "xyzzy").replace("MODULE", "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule");
-        let properties = format!("{PLAIN}{PROVIDERS}listeners={protocol}://127.0.0.1:0\nsasl.enabled.mechanisms=OAUTHBEARER\n{lines}");
+        let oauth = "sasl.enabled.mechanisms=OAUTHBEARER\nsasl.oauthbearer.expected.issuer=a\nsasl.oauthbearer.expected.audience=b";
+        let properties = format!("{PLAIN}{PROVIDERS}listeners={protocol}://127.0.0.1:0\n{oauth}\n{lines}");
         let site = Site::new("misplaced-secrets", properties);
         site.run(site.command("check").env("TOKEN", "xyzzy")).expect_err(&lines).contains("xyzzy")
     };

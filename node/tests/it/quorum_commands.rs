@@ -71,16 +71,23 @@ fn commands_name_the_nodes_that_are_down_and_keep_a_majority_of_the_voters() {
     });
     let new_id = || klamm(&sites[0], "id", "").unwrap().trim().to_owned();
     let (cluster, voters) = (new_id(), [1, 2, 3].map(|id| format!("{id}@{}:{}", controllers[id - 1], new_id())).join(","));
-    for site in &sites[..2] {
+    for site in &sites {
         site.run(site.command("format").args(["--cluster-id", &cluster, "--initial-controllers", &voters])).unwrap();
     }
     let mut nodes = [sites[0].serve(), sites[1].serve()];
+    let mut third = sites[2].serve();
+    third.line_after("this broker is unfenced");
+    third.signal(Signal::TERM);
+    third.wait();
     let [address, frozen] = nodes.each_mut().map(|node| {
         node.line_after("this broker is unfenced");
         node.address()
     });
     let run = |line: &str| klamm(&sites[0], &format!("cluster {line} -b {address}"), "");
 
+    while !run("describe --json").unwrap_or_else(|printed| printed).contains("\"behind\"") {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+    }
     let error = run("remove-voter 2").unwrap_err();
     assert!(error.contains("voter 3 is not in sync"), "{error}");
     assert!(run("remove-voter 3").unwrap().contains("2 remain"));

@@ -87,8 +87,10 @@ fn a_lost_marker_neither_exposes_aborted_records_nor_hides_later_ones() {
     let background = Site::new("repair-marker-producer", "");
     let abandoned = background.spawn(produce().stdin(output));
     input.write_all(b"aborted\n").unwrap();
-    let is_written =
-        |_| client.run(Command::new(KLAMM).args(["consume", "-b", &address, "--from-beginning", "-e", "orders"])) == Ok("aborted\n".into());
+    let is_written = |_| {
+        client.run(Command::new(KLAMM).args(["consume", "-b", &address, "--from-beginning", "-e", "--read-uncommitted", "orders"]))
+            == Ok("aborted\n".into())
+    };
     assert!((0..2000).any(is_written));
     drop(abandoned);
     client.write("input", "committed");

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use klamm::store::CLEAN_FILE;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, CorrelationId, Offset, PartitionIndex};
+use klamm_core::protocol::{Request, RequestHeader, Response, encode_request};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
@@ -17,7 +18,6 @@ use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsReque
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::{Request, RequestHeader, Response, encode_request};
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -242,9 +242,9 @@ async fn records_without_timestamps_expire_by_the_file_time_after_a_restart() {
     create(&address, 2, &[]).await;
     produce(&address, 2, Timestamp::NONE, 10).await;
     stop(node).await;
-    let segment = std::fs::File::options().write(true).open(folder.path().join(FIRST_SEGMENT)).unwrap();
-    segment.set_modified(UNIX_EPOCH + Duration::from_secs(1)).unwrap();
-    drop(segment);
+    for file in ["t-0/partition.metadata", FIRST_SEGMENT] {
+        std::fs::File::open(folder.path().join(file)).unwrap().set_modified(UNIX_EPOCH + Duration::from_secs(1)).unwrap();
+    }
     let (node, address) = start(&folder, &[QUICK_RETENTION]).await;
     first_segment_is_freed(folder.path()).await;
     assert_eq!(offsets(&address, 2, -2).await, [(E::NONE, Offset(1)), (E::NONE, Offset(0))], "the recent file stays");

@@ -116,12 +116,45 @@ fn fill(old: &Cluster) {
     let ((output, mut input), background) = (std::io::pipe().expect("a pipe"), Site::new("restore-producer", ""));
     let mut producer = background.spawn(old.command("produce words -p 0 --transactional-id t").stdin(output));
     input.write_all(b"aborted\n").expect("the producer is running");
-    eventually(|| Some(old.consume("")).filter(|it| it.ends_with("aborted\n")).ok_or_else(|| producer.output()));
+    eventually(|| Some(old.consume(" --read-uncommitted")).filter(|it| it.ends_with("aborted\n")).ok_or_else(|| producer.output()));
     producer.signal(Signal::INT);
     producer.wait();
-    eventually(|| Some(old.ok("topic trim words:0 --before latest --dry-run")).filter(|it| it.contains('5')).ok_or_else(String::new));
+    eventually(|| Some(old.ok("topic trim words:0 --before latest --dry-run")).filter(|it| it.contains("to 5")).ok_or_else(String::new));
     old.produce("", "c\n");
     old.ok("group reset readers words:0 --to 1");
+}
+
+#[test]
+fn configs_that_no_longer_fit_the_defaults_block_neither_a_change_nor_a_restore() {
+    let (bucket, lag) = (Site::new("restore-configs-bucket", ""), "log.cleaner.max.compaction.lag.ms=1000\n");
+    let (old, new) = (Cluster::start("restore-configs-old", Some(&bucket), ""), Cluster::start("restore-configs-new", Some(&bucket), lag));
+    old.ok("topic create words -c remote.storage.enable=true -c local.retention.ms=3600000");
+    old.ok("topic create table -c cleanup.policy=compact -c min.compaction.lag.ms=5000");
+    old.ok("cluster config --set log.retention.ms=1800000");
+    old.ok("topic configure words --set max.message.bytes=12345");
+    old.assert_fails("topic configure words --set local.retention.ms=3600001", "must not exceed retention.ms");
+    old.produce("", "a\n");
+    new.await_upload("", 1, 0);
+    let has_change = |file: &Vec<u8>| file.windows(5).any(|bytes| bytes == b"12345");
+    eventually(|| files(&bucket.path("")).values().any(has_change).then_some(()).ok_or_else(|| "the catalog is old".to_owned()));
+    drop(old);
+    new.ok("restore server.properties");
+    assert_eq!(new.consume(""), "0:a\n");
+}
+
+#[test]
+fn a_restored_share_group_skips_no_job() {
+    let (bucket, extra) = (Site::new("restore-share-bucket", ""), "share.coordinator.state.topic.num.partitions=1\n");
+    let old = Cluster::start("restore-share-old", Some(&bucket), extra);
+    let new = Cluster::start("restore-share-new", Some(&bucket), extra);
+    old.ok("topic create words -c remote.storage.enable=true");
+    old.ok("group config workers --set share.auto.offset.reset=earliest");
+    old.produce("", "a\nb\nc\n");
+    assert_eq!(old.ok("consume words -g workers --protocol share -n 1"), "a\n");
+    new.await_upload("", 3, 1);
+    drop(old);
+    assert!(new.ok("restore server.properties").contains("share group `workers` starts at the earliest"));
+    assert_eq!(new.ok("consume words -g workers --protocol share -n 3"), "a\nb\nc\n");
 }
 
 #[test]
@@ -147,7 +180,7 @@ fn a_lost_cluster_is_restored_in_two_attempts_and_then_once_more() {
     assert_eq!(report["partitions"][0], plan["partitions"][0]);
     assert_eq!((&report["partitions"][1]["end"], &report["empty_topics"]), (&json!(0), &json!(["table"])));
 
-    assert_eq!(new.consume(""), "0:a\n1:b\n3:aborted\n5:c\n");
+    assert_eq!(new.consume(" --read-uncommitted"), "0:a\n1:b\n3:aborted\n5:c\n");
     assert_eq!(new.consume(" --read-committed"), "0:a\n1:b\n5:c\n");
     assert_eq!(new.ok("consume words -g readers -n 1 -f %o:%v"), "1:b\n");
     let (words, table) = (new.ok("topic describe words"), new.ok("topic describe table"));
@@ -226,7 +259,7 @@ impl FaultyBucket {
             }
             RemoteOp::Copy { from, to } => write(to, std::fs::read(self.root.join(from))?),
             RemoteOp::Put { key, content, .. } => write(key, content.concat()),
-            RemoteOp::GetRanges { .. } | RemoteOp::Delete { .. } | RemoteOp::DeleteAll { .. } | RemoteOp::FindTime { .. } | _ => {
+            RemoteOp::GetRanges { .. } | RemoteOp::Delete { .. } | RemoteOp::DeleteAll { .. } | RemoteOp::FindTime { .. } => {
                 panic!("a restore does not need this operation")
             }
         }

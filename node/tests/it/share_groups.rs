@@ -44,6 +44,32 @@ fn a_share_group_is_described_reset_and_deleted() {
     run(&address, "group describe workers").unwrap_err();
 }
 
+#[test]
+fn new_partitions_are_read_from_their_start() {
+    let site =
+        Site::new("share-growth", format!("{PLAIN}share.coordinator.state.topic.num.partitions=1\noffsets.topic.num.partitions=1\n"));
+    site.format().expect("an empty folder");
+    let terminal = Site::new("share-growth-terminal", "");
+    let mut node = site.serve();
+    let address = node.address();
+    let run = |line: &str, input: &str| {
+        terminal.write("input", input);
+        let input = std::fs::File::open(terminal.path("input")).unwrap();
+        terminal.run(Command::new(KLAMM).args(line.split(' ')).args(["-b", &address]).stdin(input)).unwrap()
+    };
+    run("topic create jobs -P 1", "");
+    run("produce jobs", "old\n");
+    run("group reset workers jobs --to 1 --share", "");
+    run("topic grow jobs -P 3", "");
+    for (partition, job) in ["a\n", "b\n", "c\n"].into_iter().enumerate() {
+        run(&format!("produce jobs -p {partition}"), job);
+    }
+    let consumed = run("consume jobs -g workers --protocol share -n 3", "");
+    let mut jobs: Vec<&str> = consumed.lines().collect();
+    jobs.sort_unstable();
+    assert_eq!(jobs, ["a", "b", "c"]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn each_record_is_printed_once_and_the_monitor_shows_the_rest() {
     let site =

@@ -2,10 +2,11 @@
 
 use super::disk::{TempDir, block_on};
 use bytes::Bytes;
-use klamm::fs::Disk;
+use klamm::fs::{Disk, DiskFile, Entry, Fs, Open, Space};
 use klamm::store::{Identity, MetaProperties, Opened, Options, contract, format, open};
 use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_core::store::{StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
+use std::io;
 
 fn owner() -> Identity {
     Identity { cluster: "a-cluster".to_owned(), node: BrokerId(1) }
@@ -31,18 +32,18 @@ fn many_operations_end_in_one_poll_of_a_runtime() {
         let Opened { mut store, .. } = open(vec![(DirId(0), disk)], &owner(), Options::default()).await;
         for n in 0..300 {
             let op = StoreOp::Create { log: LogId(n), dir: DirId(0), name: format!("t-{n}"), topic: Uuid::ZERO };
-            store.submit(Ticket(n), op);
+            store.start(Ticket(n), op);
         }
         for _ in 0..300 {
-            assert_eq!(store.done().await.1, Ok(Stored::Done));
+            assert_eq!(store.completion().await.1, Ok(Stored::Done));
         }
         for n in 0..300 {
             let batches = vec![contract::batch(0, 0, 1, 0, 10)];
-            store.submit(Ticket(1000 + n), StoreOp::Append { log: LogId(n), at: Offset(0), batches });
-            store.submit(Ticket(2000 + n), StoreOp::Sync { log: LogId(n) });
+            store.start(Ticket(1000 + n), StoreOp::Append { log: LogId(n), at: Offset(0), batches });
+            store.start(Ticket(2000 + n), StoreOp::Sync { log: LogId(n) });
         }
         for _ in 0..600 {
-            store.done().await.1.unwrap();
+            store.completion().await.1.unwrap();
         }
         assert_eq!(store.close(Bytes::new()).await, [(DirId(0), Ok(()))]);
     });
@@ -79,4 +80,65 @@ fn snapshots_of_any_size_and_the_quorums_state_are_handed_over_and_left_alone() 
         }
     });
     assert!(files.iter().all(|(name, _)| dir.0.join(FOLDER).join(name).exists()));
+}
+
+/// Like NFS, it refuses to unlink the name that a deleted file has while it is open.
+#[derive(Clone)]
+struct Nfs(Disk);
+
+impl Fs for Nfs {
+    type File = DiskFile;
+
+    async fn remove_file(&self, path: &str) -> io::Result<()> {
+        if path.contains("/.nfs") { Err(io::ErrorKind::ResourceBusy.into()) } else { self.0.remove_file(path).await }
+    }
+    async fn open(&self, path: &str, how: Open) -> io::Result<DiskFile> {
+        self.0.open(path, how).await
+    }
+    async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.0.rename(from, to).await
+    }
+    async fn create_dir(&self, path: &str) -> io::Result<()> {
+        self.0.create_dir(path).await
+    }
+    async fn remove_dir(&self, path: &str) -> io::Result<()> {
+        self.0.remove_dir(path).await
+    }
+    async fn list(&self, path: &str) -> io::Result<Vec<Entry>> {
+        self.0.list(path).await
+    }
+    async fn sync_dir(&self, path: &str) -> io::Result<()> {
+        self.0.sync_dir(path).await
+    }
+    async fn space(&self) -> io::Result<Space> {
+        self.0.space().await
+    }
+    async fn lock(&self, path: &str) -> io::Result<DiskFile> {
+        self.0.lock(path).await
+    }
+}
+
+#[test]
+fn on_nfs_the_folder_of_a_deleted_log_is_removed_when_its_files_are_closed() {
+    let temp = TempDir::new("nfs");
+    block_on(async {
+        let (fs, dir, log) = (Nfs(Disk::new(&temp.0).unwrap()), DirId(0), LogId(0));
+        format(&fs, &MetaProperties { owner: owner(), directory: Uuid([1; 16]) }).await.unwrap();
+        let mut store = open(vec![(dir, fs)], &owner(), Options::default()).await.store;
+        let mut run = async |op| {
+            store.start(Ticket(1), op);
+            store.completion().await.1.expect("the directory is online");
+        };
+        run(StoreOp::Create { log, dir, name: "t-0".to_owned(), topic: Uuid([2; 16]) }).await;
+        std::fs::write(temp.0.join("t-0/.nfs0001"), "").unwrap();
+        run(StoreOp::Delete { log, aside: false }).await;
+        let deleted = temp.0.join(format!("t-0.{:032x}-delete", 0));
+        while deleted.join("partition.metadata").exists() {
+            run(StoreOp::Space { dir }).await;
+        }
+        std::fs::remove_file(deleted.join(".nfs0001")).unwrap();
+        while deleted.exists() {
+            run(StoreOp::Space { dir }).await;
+        }
+    });
 }

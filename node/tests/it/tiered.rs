@@ -10,9 +10,9 @@ use crate::process::{KLAMM, PLAIN, Process, Site};
 use crate::security::klamm;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::BrokerId;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::{Request, Response};
 use rustix::process::Signal;
 use std::io::Write as _;
 use std::ops::Range;
@@ -188,7 +188,7 @@ fn read_committed_hides_aborted_records_in_the_bucket() {
     tiered.feed("produce t --transactional-id a", "last\n").unwrap();
     tiered.await_only_remote(105);
 
-    assert!(tiered.run("consume t --from-beginning -e").unwrap().contains("aborted"));
+    assert!(tiered.run("consume t --from-beginning -e --read-uncommitted").unwrap().contains("aborted"));
     assert_eq!(tiered.run("consume t --from-beginning -e --read-committed").unwrap(), "first\nlast\n");
     assert_eq!(tiered.run("consume t --from 90 -e --read-committed").unwrap(), "last\n");
 }
@@ -211,9 +211,16 @@ fn delete_records_retention_and_topic_deletion_reach_the_bucket() {
     assert!(start < 170, "2500 bytes are more than 30 records, but the log starts at {start}");
     tiered.assert_reads("--from-beginning", start..200);
 
-    tiered.run("topic configure t --set retention.ms=60000").unwrap();
+    // The records are from 2020, but were just appended.
+    tiered.run("topic configure t --set retention.ms=3600000 --unset retention.bytes").unwrap();
+    let start = tiered.offset(EARLIEST).unwrap();
+    tiered.produce(200..240);
+    tiered.await_only_remote(240);
+    tiered.assert_reads("--from-beginning", start..240);
+
+    tiered.run("topic configure t --set retention.ms=100").unwrap();
     tiered.until("all segments expire", || tiered.objects("/segments/") == 0);
-    assert_eq!(tiered.offset(EARLIEST), Some(200));
+    assert_eq!(tiered.offset(EARLIEST), Some(240));
 
     tiered.run("topic delete t").unwrap();
     tiered.until("the topic's objects are deleted", || tiered.objects("/topics/") == 0);

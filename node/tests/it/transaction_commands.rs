@@ -47,7 +47,7 @@ impl Cluster {
         let (output, mut input) = std::io::pipe().expect("a pipe");
         let producer = self.background.spawn(self.command(&format!("produce words --transactional-id {id}")).stdin(output));
         input.write_all(b"open\n").expect("the producer is running");
-        let is_written = |_| self.consume("").ends_with(":open\n");
+        let is_written = |_| self.consume("--read-uncommitted").ends_with(":open\n");
         assert!((0..1000).any(is_written), "{}", producer.output());
         (producer, input)
     }
@@ -78,7 +78,8 @@ fn the_input_is_committed_at_its_end_and_aborted_by_a_signal() {
     assert!(!producer.wait().success());
     assert_eq!(producer.output(), "klamm: aborted the transaction of `t`: received SIGINT\n");
     assert_eq!(cluster.consume("--read-committed"), "0:a\n1:b\n", "it exits after aborted records");
-    assert_eq!(cluster.consume(""), "0:a\n1:b\n3:open\n");
+    assert_eq!(cluster.consume(""), "0:a\n1:b\n");
+    assert_eq!(cluster.consume("--read-uncommitted"), "0:a\n1:b\n3:open\n");
 
     cluster.produce("--transactional-id t", "c\nd\n").expect("a commit");
     cluster.assert_committed("0:a\n1:b\n5:c\n6:d\n");
@@ -128,6 +129,8 @@ fn a_transaction_is_aborted_in_one_partition_only_if_it_hangs_or_by_force() {
     assert_fails(cluster.run("transaction abort -p words:0 --start-offset 1"), "does not hang: it belongs to `t`");
     cluster.produce("--acks all", "after\n").expect("a write");
     assert_eq!(cluster.consume("--read-committed"), "0:before\n");
+    assert!(cluster.run("transaction abort t --dry-run").expect("it exists").contains("in 1 partition(s)"));
+    assert_fails(cluster.run("consume words --from-beginning -e"), "an open transaction holds back the records from offset 1");
     cluster.run("transaction abort -p words:0 --start-offset 1 --force").expect("a marker");
     assert_eq!(cluster.consume("--read-committed"), "0:before\n2:after\n");
 }

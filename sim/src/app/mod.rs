@@ -39,14 +39,14 @@
 //! }
 //! ```
 
-pub use crate::compat::faults::Fault;
+pub use crate::plan::current::Fault;
 pub use crate::run::Ended;
 pub use crate::world::process::{Consumer, Process, Producer, Received, ShareConsumer, TransactionalProducer};
 
 use crate::cluster::mesh::Mesh;
 use crate::plan::LOAD;
 use crate::plan::SECOND;
-use crate::plan::current::{self, Plan};
+use crate::plan::current::Plan;
 use crate::run::{Apps, run_apps};
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::script::{Script, ScriptActor};
@@ -72,7 +72,7 @@ pub struct World {
     brokers: u32,
     has_faults: bool,
     /// The test's own, with their times in ns.
-    faults: Vec<(u64, current::Fault)>,
+    faults: Vec<(u64, Fault)>,
     topics: Vec<(String, u32)>,
     /// Each with its group and its value.
     group_configs: Vec<[String; 3]>,
@@ -116,7 +116,7 @@ impl World {
     /// # Panics
     /// If that is not within the first 32 seconds: after those the cluster is healed.
     #[must_use]
-    pub fn inject(mut self, at: Duration, fault: current::Fault) -> Self {
+    pub fn inject(mut self, at: Duration, fault: Fault) -> Self {
         assert!(
             at < Duration::from_nanos(LOAD),
             "a fault at {} s would never be injected: schedule it within the first {} s",
@@ -189,11 +189,10 @@ impl World {
 
     /// The general plan, without those who change topics and voters, and without groups: they are the simulator's own, and check what they do.
     fn plan(&self) -> Plan {
-        use current::Fault;
         let mut plan = Plan::general(self.seed).on(self.brokers);
         (plan.trim, plan.operator, plan.reassign, plan.minimum, plan.move_dirs, plan.quorum) = (None, None, None, None, None, None);
         (plan.groups, plan.idles, plan.tiering) = (Vec::new(), false, None);
-        plan.faults.retain(|(_, fault)| self.has_faults && !matches!(fault, Fault::WipeVoter { .. } | Fault::LoseSecondDisk { .. }));
+        plan.faults.retain(|(_, fault)| self.has_faults && (!fault.takes_a_disk() || matches!(fault, Fault::Wipe { .. })));
         if !self.has_faults {
             (plan.relay, plan.metadata, plan.compaction, plan.patience, plan.fetchers) = (0, None, None, None, None);
         }

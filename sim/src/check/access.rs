@@ -16,7 +16,6 @@ use klamm_core::controller::record::read_entries;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{ConnId, Offset, Uuid};
 use klamm_core::protocol::{RequestHeader, Response};
-use klamm_core::security::ALLOW_EVERYONE;
 use klamm_core::security::acl::{Operation, PatternType, Permission};
 use klamm_core::security::quota::{CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE};
 use klamm_core::wire::batch::Batch;
@@ -58,8 +57,19 @@ impl State {
 
 #[derive(Debug)]
 enum Decision {
-    Operation { operation: Operation, topic: String, is_allowed: bool, by_default: bool },
-    Login { salt: Bytes },
+    Operation {
+        operation: Operation,
+        topic: String,
+        is_allowed: bool,
+        by_default: bool,
+    },
+    Login {
+        salt: Bytes,
+    },
+    /// A response to a session that has logged in with this salt.
+    Served {
+        salt: Bytes,
+    },
     Throttle(Transfer),
 }
 
@@ -82,9 +92,13 @@ pub(super) struct Access {
     pending: SortedMap<Call, (u32, &'static str, Offset)>,
     /// The salt in the last challenge on each connection.
     challenges: SortedMap<(u32, ConnId), Bytes>,
+    /// The salt with which each connection has logged in.
+    sessions: SortedMap<(u32, ConnId), Bytes>,
     /// They wait until the model has the metadata that the node had.
     observations: Vec<Observation>,
     usage: Usage,
+    /// `allow.everyone.if.no.acl.found` of the plan. A node's file may be wrong.
+    pub(super) allows_by_default: bool,
     /// In ns.
     now: u64,
 }
@@ -102,6 +116,7 @@ impl Access {
     pub(super) fn on_exit(&mut self, node: u32) {
         self.pending.retain(|(of, ..), _| *of != node);
         self.challenges.retain(|(of, _), _| *of != node);
+        self.sessions.retain(|(of, _), _| *of != node);
     }
 
     pub(super) fn on_applied(&mut self, node: u32, applied: Offset) {
@@ -119,7 +134,7 @@ impl Access {
 
     pub(super) fn on_response(&mut self, call @ (node, conn, _): Call, life: u64, view: View<'_>, response: &Response) {
         let Some((client, user, from)) = self.pending.remove(&call) else { return };
-        let by_default = view.static_setting(ALLOW_EVERYONE) == Some("true");
+        let by_default = self.allows_by_default;
         let operation = |(operation, topic, code)| Decision::Operation { operation, topic, is_allowed: code != DENIED, by_default };
         let transfer = transferred(response).map(|(key, bytes, throttle_ms)| {
             let (at, throttle) = (self.now as f64 / 1e9, f64::from(throttle_ms) / 1e3);
@@ -127,13 +142,23 @@ impl Access {
         });
         let decisions = operations(response).into_iter().map(operation).chain(transfer).chain(self.login((node, conn), response));
         self.observations.extend(decisions.map(|decision| Observation { node, user, decision, during: from..=view.applied().max(from) }));
+        // A request that was waiting when its credential changed must get no response either.
+        if let Some(salt) =
+            self.sessions.get(&(node, conn)).filter(|_| !matches!(response, Response::SaslHandshake(_) | Response::SaslAuthenticate(_)))
+        {
+            let before = self.reached.get(&node).copied().unwrap_or_default();
+            let (decision, during) = (Decision::Served { salt: salt.clone() }, before..=view.applied().max(before));
+            self.observations.push(Observation { node, user, decision, during });
+        }
     }
 
     fn login(&mut self, conn: (u32, ConnId), response: &Response) -> Option<Decision> {
         let Response::SaslAuthenticate(response) = response else { return None };
         let (challenged, text) = (self.challenges.remove(&conn), std::str::from_utf8(&response.auth_bytes).ok()?);
         if text.starts_with("v=") {
-            return Some(Decision::Login { salt: challenged.unwrap_or_default() });
+            let salt = challenged.unwrap_or_default();
+            self.sessions.insert(conn, salt.clone());
+            return Some(Decision::Login { salt });
         }
         self.challenges.insert(conn, STANDARD.decode(text.split(',').find_map(|part| part.strip_prefix("s="))?).ok()?.into());
         None
@@ -169,7 +194,7 @@ impl Access {
                 Decision::Operation { operation, topic, is_allowed, by_default } => {
                     !states.any(|it| it.allows(user, *operation, topic, *by_default) == *is_allowed)
                 }
-                Decision::Login { salt } => !states.any(|it| it.salts.get(*user) == Some(salt)),
+                Decision::Login { salt } | Decision::Served { salt } => !states.any(|it| it.salts.get(*user) == Some(salt)),
                 Decision::Throttle(transfer) => {
                     !self.usage.charge(transfer, states.map(|it| it.quotas.allowance(user, transfer)).collect())
                 }
@@ -186,6 +211,7 @@ fn describe(Observation { node, user, decision, during }: Observation) -> String
             format!("{} on {topic}", operation.name()),
         ),
         Decision::Login { .. } => ("accepted a password that its metadata does not have", "SCRAM".to_owned()),
+        Decision::Served { .. } => ("served a session whose user was deleted or has a new password", "SCRAM".to_owned()),
         Decision::Throttle(it) => (
             "did not throttle a client as its quota requires",
             format!("{}, {} bytes, throttled for {} s", it.key, it.bytes.end(), it.throttle),

@@ -5,7 +5,6 @@ use crate::model::reference::{Answerer, Moment, Question};
 use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_core::partition::PartitionId;
 use klamm_core::protocol::{Request, Response};
-use std::ops::Range;
 
 impl Oracle {
     /// A client sends a request.
@@ -52,9 +51,5 @@ impl Answerer for Node<'_> {
 
     fn uploaded(&self, id: PartitionId) -> Offset {
         self.oracle.uploaded(id)
-    }
-
-    fn is_corrupt(&self, folder: &str, offsets: Range<Offset>) -> bool {
-        self.oracle.is_corrupt(self.node, folder, offsets)
     }
 }

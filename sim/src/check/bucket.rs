@@ -27,7 +27,7 @@ pub(super) struct Tiers {
     bucket: Bucket,
     uploaded: Uploaded,
     now: u64,
-    /// The latest time that any node's clock has shown.
+    /// The latest time by which anything may expire.
     wall: Timestamp,
     folders: SortedMap<(RemoteTopicId, PartitionIndex), Folder>,
     partitions: SortedMap<PartitionId, History>,
@@ -86,7 +86,6 @@ pub(super) fn load_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<
         match loader.advance(objects.perform(op))? {
             LoadStep::Next(next, request) => (loader, op) = (next, request),
             LoadStep::Done(manifest) => return Ok(manifest),
-            _ => unreachable!("a load has no other steps"),
         }
     }
 }
@@ -245,7 +244,8 @@ impl Oracle {
         };
         let remaining: u64 = sizes.range((offsets.end, LeaderEpoch(-1))..).map(|(_, bytes)| u64::from(*bytes)).sum();
         let mut deleted = truth.content.range(offsets).filter_map(|(_, held)| held.batch.as_ref());
-        config.retention_ms.is_some_and(|keep| deleted.all(|batch| tiers.wall.0 - batch.header().max_timestamp.0 > keep))
+        let age = |batch: &Batch| tiers.wall.0 - self.true_timestamp(id, batch, batch.header().max_timestamp).0;
+        config.retention_ms.is_some_and(|keep| deleted.all(|it| age(it) > keep && self.has_stayed(id, it, config)))
             || config.retention_bytes.is_some_and(|keep| remaining >= keep)
     }
 

@@ -4,10 +4,11 @@ use super::{IMAGES_COMPARED_UP_TO, Oracle};
 use crate::world::trace::Trace;
 use klamm_core::broker::View;
 use klamm_core::collections::SortedMap;
-use klamm_core::config::{Properties, TopicConfig};
+use klamm_core::config::{Layers, Properties, TopicConfig};
 use klamm_core::controller::image::Resource;
 use klamm_core::id::Uuid;
 use klamm_core::invariant::Verdict;
+use klamm_core::partition::Partition;
 use std::hash::{Hash, Hasher as _};
 
 /// What one node's configs were last compared with. Deriving a config is expensive, so each is kept with the hash of its sources.
@@ -26,16 +27,25 @@ impl Oracle {
         if view.image().counts().0.pow(2) > IMAGES_COMPARED_UP_TO || !view.is_serving() {
             return Ok(());
         }
-        let outdated = self.seen(node).configs.outdated(view);
+        let outdated = self.nodes.entry(node).or_default().configs.outdated(view, self.correct_file.as_ref());
         outdated.map_or(Ok(()), |what| Err(format!("a config in use differs from the metadata [{what}]")))
+    }
+
+    /// The config that a replica would have if the file of every node were correct. Plans set no retention for single brokers.
+    pub(super) fn intended_config(&self, view: View<'_>, partition: &Partition) -> TopicConfig {
+        let (Some(fixed), Some(_)) = (&self.correct_file, view.image().topic_by_id(partition.id.topic)) else {
+            return (*partition.config).clone();
+        };
+        let layers = Layers { broker: &Properties::new(), fixed, ..view.layers() };
+        TopicConfig::new(view.image().properties(&Resource::topic(&partition.topic)), layers)
     }
 }
 
 impl Expected {
-    fn outdated(&mut self, view: View<'_>) -> Option<String> {
+    fn outdated(&mut self, view: View<'_>, correct_file: Option<&Properties>) -> Option<String> {
         let (image, layers) = (view.image(), view.layers());
         let overrides: Vec<(&Resource, &Properties)> = image.configured().map(|it| (it, image.properties(it))).collect();
-        let all = hash(&(overrides, view.incarnation(), view.partitions().count()));
+        let all = hash(&(overrides, layers.broker, view.incarnation(), view.partitions().count()));
         if self.all.replace(all) == Some(all) {
             return None;
         }
@@ -47,7 +57,11 @@ impl Expected {
             let own = image.properties(&Resource::topic(&partition.topic));
             let (topic, sources) = (partition.id.topic, hash(own));
             if self.topics.get(&topic).is_none_or(|(known, _)| *known != sources) {
-                self.topics.insert(topic, (sources, TopicConfig::new(own, layers)));
+                let config = TopicConfig::new(own, layers);
+                if correct_file.is_some_and(|fixed| !deletes_as_intended(&config, own, layers, fixed)) {
+                    return Some(format!("{} would be deleted by the settings of one wrong file", partition.folder()));
+                }
+                self.topics.insert(topic, (sources, config));
             }
             if !view.uses_config(partition, &self.topics[&topic].1) {
                 return Some(partition.folder());
@@ -55,6 +69,14 @@ impl Expected {
         }
         view.outdated_broker_config().map(str::to_owned)
     }
+}
+
+/// A restarted broker seldom leads before its file is corrected, so the rule about log start offsets alone would rarely see a wrong retention.
+fn deletes_as_intended(config: &TopicConfig, own: &Properties, layers: Layers<'_>, correct_file: &Properties) -> bool {
+    let none = Properties::new();
+    let intended = TopicConfig::new(own, Layers { broker: &none, cluster: layers.cluster, fixed: correct_file });
+    (config.retention_ms, config.retention_bytes, config.unclean_election)
+        == (intended.retention_ms, intended.retention_bytes, intended.unclean_election)
 }
 
 fn hash(value: &impl Hash) -> u64 {

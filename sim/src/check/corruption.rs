@@ -1,4 +1,4 @@
-//! A node reports or sends corruption only where some was injected. A false report costs a replica, and its repair would hide the bug.
+//! A node reports corruption only where some was injected. A false report costs a replica, and its repair would hide the bug.
 
 use super::{ELECTION_FILE, Oracle};
 use klamm::store::MetaProperties;
@@ -27,7 +27,7 @@ const CAUSES: [(&str, &[&str]); 10] = [
     ("a fetched snapshot is corrupt", &["garble"]),
     ("a fetched producer snapshot is corrupt", &["garble"]),
     ("a fetched batch of the metadata log is corrupt", &["garble"]),
-    ("a fetched batch is corrupt", &["garble", "rot", "misdirected-read"]),
+    ("a fetched batch is corrupt", &["garble"]),
 ];
 
 /// Injected corruption of one replica.

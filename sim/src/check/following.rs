@@ -16,11 +16,15 @@ impl Oracle {
         self.rules = Some(Box::new(Rules::new(Run::new(plan, operations))));
         self.loses_page_cache = plan.durability == Durability::PageCache && plan.faults.iter().any(|(_, fault)| fault.takes_power());
         self.keeps_producers = true;
+        self.access.allows_by_default = plan.security().is_some_and(|knobs| knobs.allows_by_default);
+        let correct = crate::plan::nodes::properties(plan, plan.nodes).into_iter().map(|(key, value)| (key.to_owned(), value));
+        self.correct_file = Some(correct.collect());
     }
 
     /// The run's clock has reached `now`, in ns.
     pub(crate) fn advance(&mut self, now: u64) {
         self.access.advance(now);
+        self.advance_time(now);
         self.advance_bucket(now);
         self.rules.iter_mut().for_each(|rules| rules.advance(now, &self.newest.1));
     }

@@ -21,6 +21,7 @@ mod handover;
 mod last_known_elr;
 mod markers;
 mod min_isr;
+mod old_disks;
 mod producer_ids;
 mod producers;
 mod quorum;
@@ -36,6 +37,7 @@ mod stale_logs;
 mod store;
 #[cfg(test)]
 mod tests;
+mod time;
 mod truth;
 
 use crate::model::by_offset::ByOffset;
@@ -59,6 +61,7 @@ use klamm_core::protocol::{Request, Response};
 use klamm_core::quorum::{Election, Replica as Voter};
 use klamm_core::store::op::StoreOp;
 use klamm_core::wire::api::fetch::PartitionData;
+pub(crate) use old_disks::CopiedReplicas;
 use replica::{Kind, Replica, Voters};
 pub use settled::Progress;
 use std::collections::BTreeSet;
@@ -115,6 +118,8 @@ struct Seen {
     configs: configs::Expected,
     /// It lost what was durable. The registration of a process that began since then says so; one of a process before may still be decided.
     has_lost: bool,
+    /// It has started on an earlier copy of its disks.
+    has_old_disks: bool,
     /// What it lost with its second disk, the same way.
     lost: BTreeSet<PartitionId>,
     /// The ids of those disks.
@@ -172,6 +177,8 @@ pub struct Oracle {
     /// The partitions of which corrupt files may have made a replica unusable.
     destroyed: BTreeSet<PartitionId>,
     access: access::Access,
+    /// The plan's properties of a broker. A node may run with a wrong file, and must not delete by it.
+    correct_file: Option<klamm_core::config::Properties>,
     stores: store::Stores,
     coordinators: Option<Box<coordinators::Coordinators>>,
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
@@ -185,6 +192,7 @@ pub struct Oracle {
     reference: Reference,
     rules: Option<Box<rules::Rules>>,
     tiers: Option<Box<bucket::Tiers>>,
+    time: Option<time::TrueTime>,
     features: features::Features,
     found: Vec<String>,
 }
@@ -211,6 +219,7 @@ impl Oracle {
             first_corrupted: None,
             destroyed: BTreeSet::new(),
             access: access::Access::default(),
+            correct_file: None,
             stores: store::Stores::default(),
             coordinators: None,
             batches: SortedMap::new(),
@@ -221,6 +230,7 @@ impl Oracle {
             reference: Reference::default(),
             rules: None,
             tiers: None,
+            time: None,
             features: features::Features::default(),
             found: Vec::new(),
         }
@@ -394,6 +404,7 @@ impl Oracle {
                 if let Some(partition) = view.by_log(*log) {
                     self.see_decisions(node, partition, batches);
                     self.on_tiered_append(partition, batches);
+                    self.note_append_times(partition, batches);
                     let kind = Kind::of(partition);
                     if kind == Kind::Compacted {
                         let verdict = self.see_catch_up(node, view, partition, batches);
@@ -536,7 +547,8 @@ impl Oracle {
     /// An event of a node is over: what it shows now, of the replicas that it may have changed.
     pub fn look(&mut self, node: u32, life: u64, view: View<'_>) {
         self.enter(node, life, view);
-        self.on_wall(view.wall());
+        self.on_wall(self.expiry_time(view));
+        self.judge(node, self.see_time(view));
         if !self.seen(node).has_exited {
             self.rules.iter_mut().for_each(|rules| rules.on_view(node, view, &self.newest.1));
         }
@@ -641,7 +653,7 @@ impl Oracle {
                 None => self.see_quorum_high(node, leader, known, high > high_before)?,
                 Some(isr) => {
                     if self.nodes[&node].led.get(&id).is_none_or(|led| led.epoch != leader.epoch) {
-                        self.see_producers(partition, log, view.wall())?;
+                        self.see_producers(partition, log, self.expiry_time(view))?;
                     }
                     self.see_leader(node, partition, leader, isr)?;
                     self.see_min_isr(node, view, partition, isr, high > high_before)?;
@@ -810,6 +822,10 @@ impl Oracle {
             let Some(seen) = u32::try_from(member.0).ok().and_then(|node| self.nodes.get(&node)) else { continue };
             // What lay in a directory that its broker has no more cannot be elected.
             if self.has_lost(*member, seen, id) || (seen.lost.contains(&id) && !is_at_hand(image, decided, *member)) {
+                continue;
+            }
+            // It is elected only if no other member has a longer log.
+            if seen.has_old_disks && decided.unverified.contains(member) {
                 continue;
             }
             let replica = seen.replicas.get(&id).unwrap_or(&none);

@@ -111,9 +111,10 @@ impl Oracle {
     /// What a voter has durable, or had on a disk that is lost: a leader may hear of that only then, and counts it rightly. A majority keeps its
     /// disks (`can_spare_voter`), and cannot elect one of them that lacks what another one holds.
     pub(super) fn durable_of(&self, voter: &Voter) -> Option<Offset> {
+        let lost = self.lost_disks.get(voter).copied();
         match self.on_its_disk(voter) {
-            Some(seen) => seen.replicas.get(&View::METADATA).map(|replica| replica.durable).max(seen.metadata_floor),
-            None => self.lost_disks.get(voter).copied(),
+            Some(seen) => seen.replicas.get(&View::METADATA).map(|replica| replica.durable).max(seen.metadata_floor).max(lost),
+            None => lost,
         }
     }
 

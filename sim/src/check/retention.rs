@@ -66,7 +66,11 @@ impl Oracle {
             return check_pruned(replica, start..partition.leader().map_or(start, Leader::high));
         }
         let keys = self.truths.get(&id).and_then(|truth| truth.keys.as_ref());
-        if is_expired(replica, keys, requested.max(replica.start)..start, &partition.config, view.wall()) {
+        let config = self.intended_config(view, partition);
+        let is_older = |batch: &Batch, time, keep| {
+            self.expiry_time(view).0.saturating_sub(self.true_timestamp(id, batch, time).0) > keep && self.has_stayed(id, batch, &config)
+        };
+        if is_expired(replica, keys, requested.max(replica.start)..start, &config, &is_older) {
             self.features.on_retention(view.image(), id);
             return Ok(());
         }
@@ -90,11 +94,18 @@ fn check_pruned(replica: &Replica, kept: Range<Offset>) -> Verdict {
 }
 
 /// Whether retention may delete these offsets. `keys` says what compaction may have removed already.
-fn is_expired(replica: &Replica, keys: Option<&Keys>, offsets: Range<Offset>, config: &TopicConfig, wall: Timestamp) -> bool {
+fn is_expired(
+    replica: &Replica,
+    keys: Option<&Keys>,
+    offsets: Range<Offset>,
+    config: &TopicConfig,
+    is_older: &dyn Fn(&Batch, Timestamp, i64) -> bool,
+) -> bool {
     let batches = || replica.content.values().filter_map(|held| held.batch.as_ref());
     let remaining: u64 = batches().map(Batch::header).filter(|it| it.next_offset() > offsets.end).map(|it| u64::from(it.bytes)).sum();
     let newest = |batch: &Batch| keys.map_or(Some(batch.header().max_timestamp), |keys| keys.newest_kept(batch));
-    let deleted = batches().filter(|it| it.header().next_offset() > offsets.start && it.header().base_offset < offsets.end);
-    let by_time = config.retention_ms.is_some_and(|keep| deleted.filter_map(newest).all(|time| wall.0.saturating_sub(time.0) > keep));
+    let mut deleted = batches().filter(|it| it.header().next_offset() > offsets.start && it.header().base_offset < offsets.end);
+    let is_old = |batch: &Batch, keep| newest(batch).is_none_or(|time| is_older(batch, time, keep));
+    let by_time = config.retention_ms.is_some_and(|keep| deleted.all(|batch| is_old(batch, keep)));
     config.cleanup.delete && (by_time || config.retention_bytes.is_some_and(|keep| remaining >= keep))
 }

@@ -32,7 +32,8 @@ const IN_THE_DRIVER: [Mutation; 7] = [
 ];
 
 /// Bugs that need a certain bit to flip. They are searched for in the trials of the damage matrix whose names contain the text.
-const IN_THE_MATRIX: [(Mutation, &str); 7] = [
+const IN_THE_MATRIX: [(Mutation, &str); 8] = [
+    (Mutation::CorruptBatchSent, "running-leader"),
     (Mutation::GapUnverified, "running-leader"),
     (Mutation::RottenEpochTaken, "running-leader"),
     (Mutation::TimeIndexTrusted, "stopped-leader"),
@@ -162,7 +163,7 @@ impl Search {
 }
 
 /// What the bug is about; the general plan, where one seed in a few shows it.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "most mutants take the default")]
 fn profile_of(mutant: Mutation) -> Profile {
     use Mutation as M;
     match mutant {
@@ -214,7 +215,7 @@ fn profile_of(mutant: Mutation) -> Profile {
 }
 
 /// How many nodes it takes to show the bug.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "most mutants take the default")]
 fn nodes_of(mutant: Mutation) -> u32 {
     use Mutation as M;
     match mutant {
@@ -237,6 +238,7 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::WritersEvicted | M::RejectedBatchOvertaken | M::TopicConfigReadOnce => 1,
         M::LocalDiskTimesOut | M::AckBeforeReadable | M::LogNotAwaited | M::MaxTimestampDeleted => 1,
         M::ThrottledFetchHasRecords | M::ReconnectEndsThrottle => 1,
+        M::LoneJumpBelieved | M::RestartTrustsJump | M::RetentionIgnoresAppend => 1,
         M::UnreachableLeaderStays => 4,
         M::ObserverGetsNoGrace => 5,
         _ => 3,

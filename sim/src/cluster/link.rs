@@ -1,7 +1,7 @@
 //! Connections between clients and nodes: what is sent one way arrives in that order, late, or not at all.
 
-use super::client::ClientId;
 use crate::model::reference::Question;
+use crate::world::actor::ClientId;
 use crate::world::chance::Message;
 use klamm_core::broker::batches_of;
 use klamm_core::broker::io::Lane;

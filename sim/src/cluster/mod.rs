@@ -1,6 +1,5 @@
 //! Simulated clusters. The mesh drives cores and stores under an event loop of its own.
 
-pub mod client;
 pub(crate) mod delays;
 pub(crate) mod identities;
 pub mod link;
@@ -8,6 +7,3 @@ pub mod mesh;
 pub mod node;
 pub mod pace;
 mod peers;
-
-#[cfg(madsim)]
-pub use crate::compat::madsim;

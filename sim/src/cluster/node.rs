@@ -5,6 +5,7 @@
 use super::identities;
 use super::link::LinkId;
 use super::pace::DiskPace;
+use crate::plan::current::Mistake;
 use crate::world::actor::ClientId;
 use crate::world::disk::{Bites, Disk};
 use bytes::{Bytes, BytesMut};
@@ -15,8 +16,8 @@ use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode, View};
 use klamm_core::collections::SortedMap;
 use klamm_core::controller::Image;
 use klamm_core::id::{ConnId, DirId, ListenerId, Ticket, Uuid};
-use klamm_core::store::Region;
 use klamm_core::store::op::StoreOp;
+use klamm_core::store::{Checksum, Region};
 use klamm_core::time::Now;
 use std::future::Future;
 use std::pin::Pin;
@@ -82,6 +83,8 @@ pub enum Done {
 /// A node.
 pub struct Node {
     spec: Spec,
+    /// What is wrong with its file when it starts.
+    mistake: Option<Mistake>,
     /// One for each log directory.
     disks: Vec<Disk>,
     pace: DiskPace,
@@ -94,7 +97,7 @@ impl Node {
     /// A node over formatted disks, not started.
     #[must_use]
     pub fn new(spec: Spec, disks: Vec<Disk>, pace: DiskPace) -> Self {
-        Self { spec, disks, pace, life: Life::Down, lives: 0, next_read: 0 }
+        Self { spec, mistake: None, disks, pace, life: Life::Down, lives: 0, next_read: 0 }
     }
 
     /// The same in the place of one that had so many lives.
@@ -109,6 +112,20 @@ impl Node {
         for endpoint in broker.endpoints.iter_mut().chain(&mut broker.controllers).filter(|_| home > 0) {
             endpoint.host = format!("node-{id}.{home}");
         }
+    }
+
+    /// Edits the file for its next start. Returns whether that has changed it.
+    pub(crate) fn set_mistake(&mut self, mistake: Option<Mistake>) -> bool {
+        std::mem::replace(&mut self.mistake, mistake) != mistake
+    }
+
+    fn config(&self) -> Config {
+        let mut config = self.spec.config.clone();
+        for (key, value) in self.mistake.into_iter().flat_map(Mistake::edits) {
+            config.broker.fixed.remove(key);
+            config.broker.fixed.extend(value.map(|value| (key.to_owned(), value)));
+        }
+        config
     }
 
     /// The disk of its metadata in this life.
@@ -216,11 +233,6 @@ impl Node {
         }));
     }
 
-    /// Its broker, while it is up.
-    pub(crate) fn broker_mut(&mut self) -> Option<&mut Broker> {
-        if let Life::Up(up) = &mut self.life { Some(&mut up.broker) } else { None }
-    }
-
     /// Tells the broker what happened.
     pub(crate) fn handle_input(&mut self, now: Now, input: Input) {
         if let Life::Up(up) = &mut self.life {
@@ -255,7 +267,7 @@ impl Node {
         }
     }
 
-    /// Begins to read the bytes of regions, late and piece by piece, as `sendfile` would.
+    /// Begins to read the bytes of regions, late and piece by piece. As in the node's sender, a region that has changed fails.
     pub fn read(&mut self, link: LinkId, regions: Vec<Region>) -> u64 {
         let number = self.next_read;
         self.next_read += 1;
@@ -265,7 +277,7 @@ impl Node {
                 let mut all = BytesMut::new();
                 for region in regions {
                     let file = files.resolve(&region).await?;
-                    let mut at = region.position;
+                    let (mut at, mut checksum) = (region.position, Checksum::default());
                     let end = at + u64::from(region.len);
                     while at < end {
                         let piece = file.read_at(at, (end - at).min(16 << 10) as usize).await?;
@@ -273,7 +285,11 @@ impl Node {
                             return Err(std::io::ErrorKind::UnexpectedEof.into());
                         }
                         at += piece.len() as u64;
+                        checksum.update(&piece);
                         all.extend_from_slice(&piece);
+                    }
+                    if checksum.value() != region.checksum {
+                        return Err(std::io::ErrorKind::InvalidData.into());
                     }
                 }
                 Ok(all.freeze())
@@ -315,7 +331,7 @@ impl Node {
                         }
                     }
                     // As in the node: a directory that does not open tells no id.
-                    let mut config = self.spec.config.clone();
+                    let mut config = self.config();
                     recovered.offline.iter().for_each(|(dir, _)| config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO);
                     let mut broker = Broker::new(config, self.spec.seed.wrapping_add(self.lives), recovered.clone());
                     observe(broker.view(), &self.disks, Activity::Recovered(&recovered));

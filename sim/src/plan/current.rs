@@ -1,13 +1,14 @@
-//! The plan and the faults that the simulator uses. Both can grow; the types of the same names in [`super`] are fixed subsets of them.
+//! The plan: all that a seed decides about a run.
 
 pub use super::fault::{Fault, FileKind, Spoilt};
+pub use super::mistakes::Mistake;
 
 use super::{
     CompactionKnobs, FetcherKnobs, GroupKnobs, MetadataKnobs, PatienceKnobs, ProducerKnobs, QuorumKnobs, TieringKnobs, TopicKnobs, Traffic,
     Trim,
 };
 use super::{LOAD, PARTITIONS, SECOND, controllers_of, metadata, operator, pick, producer, refine, some_nodes, trim};
-use super::{compaction, fault, fetchers, group, quorum, tiering, topics, triggered_crash, words};
+use super::{clocks, compaction, fault, fetchers, group, quorum, tiering, topics, triggered_crash, words};
 use crate::random::Random as _;
 use klamm_core::collections::SharedSort as _;
 use klamm_core::config::Durability;
@@ -19,7 +20,6 @@ use std::time::Duration;
 /// Everything a seed decides.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Plan {
     /// The seed.
     pub seed: u64,
@@ -126,11 +126,11 @@ impl Plan {
     #[must_use]
     pub fn general(seed: u64) -> Self {
         let plan = Self::drawn(seed);
-        // A clock that jumps by an hour lets offsets expire of groups that were empty for a moment.
-        let jumps = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::ClockJump(by) if *by > 5_000));
-        let idles = rng::stream(seed, "idle").random_ratio(1, 4) && !plan.groups.is_empty() && !jumps;
+        let idles = rng::stream(seed, "idle").random_ratio(1, 4) && !plan.groups.is_empty();
         let faults = fault::with_spoilt_files(plan.faults, &mut rng::stream(seed, "spoilt files"));
-        let faults = fault::with_missing_space(faults, plan.durability, &mut rng::stream(seed, "missing space"));
+        let mut faults = fault::with_missing_space(faults, plan.durability, &mut rng::stream(seed, "missing space"));
+        faults.extend(clocks::wrong_clocks(&mut rng::stream(seed, "wrong clock")));
+        faults.shared_sort();
         let plan = Self { idles, faults, ..plan }.under(Traffic::Mixed);
         if rng::stream(seed, "disks").random_ratio(1, 4) { plan.with_two_disks() } else { plan }
     }
@@ -211,9 +211,8 @@ impl Plan {
 }
 
 impl Plan {
-    /// Whether clients may be sent batches that have rotted.
-    #[must_use]
-    pub fn rots(&self) -> bool {
+    /// Whether a fault corrupts segments, or reads of them.
+    pub(crate) fn corrupts_segments(&self) -> bool {
         self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Rot { .. }))
     }
 
@@ -291,6 +290,14 @@ impl Plan {
         self.controllers + 1..=self.nodes
     }
 
+    /// Whether `default.replication.factor` and `min.insync.replicas` are unset: in half of the plans for which the defaults are the same.
+    pub(crate) fn omits_replication_keys(&self) -> bool {
+        // A cluster that is formatted with fewer voters has fewer replicas by default until the others have joined.
+        let has_three = self.brokers().count() >= 3 && (self.controllers > 0 || self.quorum.is_none());
+        let has_defaults = (self.replication, self.min_isr) == (3, 2) && self.operator.is_some();
+        has_three && has_defaults && rng::stream(self.seed, "replication keys").random_bool(0.5)
+    }
+
     /// Those of them that vote in the metadata quorum, or may.
     pub fn voters(&self) -> impl Iterator<Item = u32> + use<> {
         1..=if self.controllers == 0 { self.nodes } else { self.controllers }
@@ -365,6 +372,7 @@ impl Plan {
         faults = fault::with_laggards(faults, lag_ms, &mut rng::stream(self.seed, "laggards"));
         faults = fault::with_relocations(faults, &mut rng::stream(self.seed, "relocations"));
         faults = fault::with_garbles(faults, &mut rng::stream(self.seed, "garbles"));
+        faults.extend(super::mistakes::mistake(&self, &mut rng::stream(self.seed, "configuration mistake")));
         faults.shared_sort();
         let is_emptied = self.durability == Durability::Fsync && faults.iter().any(|(_, fault)| fault.takes_a_disk());
         let moves = *pick(&mut rng::stream(self.seed, "reassign"), &[None, Some(2 * SECOND), Some(5 * SECOND)]);
@@ -390,5 +398,6 @@ impl Plan {
             faults,
             ..self
         }
+        .with_old_disks()
     }
 }

@@ -20,6 +20,7 @@ impl Fault {
             Self::Kill { after, down } => (format!("process crash after {after} more effects"), Some(down)),
             Self::PowerLoss { after, down } => (format!("power loss after {after} more effects"), Some(down)),
             Self::Restart { down } => ("clean shutdown".into(), Some(down)),
+            Self::Misconfigure { mistake, .. } => (mistake.describe().into(), None),
             Self::Pause(_) => ("the node is paused".into(), None),
             Self::PauseClient(_) => ("a client is paused".into(), None),
             Self::Cut(_) => ("network partition".into(), None),
@@ -38,6 +39,9 @@ impl Fault {
             }
             Self::BreakDisk { .. } => ("all I/O on the second disk fails".into(), None),
             Self::ClockJump(by) => (format!("the wall clock jumps by {by} ms"), None),
+            Self::WrongClock { by, restarts, .. } => {
+                (format!("the wall clock is moved by {} days{}", by / 86_400_000, if restarts { " during a restart" } else { "" }), None)
+            }
             Self::Rot { node, misreads: 0, .. } => (format!("a bit flips in a flushed batch on node {node}"), None),
             Self::Rot { node, misreads, .. } => (format!("{misreads} reads on node {node} return the wrong sector"), None),
             Self::Ambush { salt, after, down, power } => {
@@ -60,6 +64,8 @@ impl Fault {
             Self::KillMany { all, power, down } => (format!("{} on {} nodes", failure(power), if all { "all" } else { "two" }), Some(down)),
             Self::Wipe { down } => ("a broker's disk is replaced with an empty one".into(), Some(down)),
             Self::WipeVoter { down } => ("a voter's disk is replaced with an empty one".into(), Some(down)),
+            Self::OldCopy { down, .. } => ("a node's disks are copied, and it later starts on that copy".into(), Some(down)),
+            Self::EmptyVoters { down, .. } => ("a majority of the voters is formatted again".into(), Some(down)),
             Self::LoseSecondDisk { down, .. } => ("the second disk is lost just after a replica moved to it".into(), Some(down)),
             Self::Rolling { down } => ("clean shutdown of each node in turn".into(), Some(down)),
             Self::RebootInProposal { down, .. } => ("power loss while a leader adds the broker to an ISR".into(), Some(down)),

@@ -15,7 +15,6 @@ pub const DRIFT_MAX: i64 = 50_000;
 /// A fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Fault {
     /// The process dies after so many more effects; it starts again after `down`.
     Kill {
@@ -213,12 +212,43 @@ pub enum Fault {
         /// It is the second disk, if there is one.
         second: bool,
     },
+    /// The disks of a running node are copied. Later it is killed, and starts on the copy.
+    OldCopy {
+        /// How much later at least, in ns.
+        age: u64,
+        /// The longest that a node stays down, in ns.
+        down: u64,
+        /// All nodes are killed, and that one starts first.
+        all: bool,
+    },
+    /// A majority of the voters is killed, and formatted again with the same directory ids.
+    EmptyVoters {
+        /// The longest that a node stays down, in ns.
+        down: u64,
+        /// All nodes are killed, and those start first.
+        all: bool,
+    },
+    /// The wall clock of one node, the same throughout a run, is set days or years ahead or back. The next such fault may correct it.
+    WrongClock {
+        /// Which node, modulo their number.
+        node: u32,
+        /// By how many ms.
+        by: i64,
+        /// The node also restarts, and so starts with the new time.
+        restarts: bool,
+    },
+    /// A node restarts with a mistake in its configuration file, and later with the correct file.
+    Misconfigure {
+        /// What is wrong.
+        mistake: super::mistakes::Mistake,
+        /// For how long, in ns.
+        lasts: u64,
+    },
 }
 
 /// Files beside the segments of data partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum FileKind {
     /// Leader epoch checkpoints.
     Epochs,
@@ -245,7 +275,6 @@ impl FileKind {
 /// Files that a node must be able to do without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Spoilt {
     /// The indexes of segments.
     Index,
@@ -288,6 +317,7 @@ impl Fault {
             Self::NoSpaceFor { .. } => "no-space-for",
             Self::BreakDisk { .. } => "break-disk",
             Self::ClockJump(_) => "clock-jump",
+            Self::WrongClock { .. } => "wrong-clock",
             Self::Rot { misreads: 0, .. } => "rot",
             Self::Rot { .. } => "misdirected-read",
             Self::Ambush { .. } => "ambush",
@@ -303,10 +333,13 @@ impl Fault {
             Self::KillMany { .. } => "kill-many",
             Self::Wipe { .. } => "wipe",
             Self::WipeVoter { .. } => "wipe-voter",
+            Self::OldCopy { .. } => "old-copy",
+            Self::EmptyVoters { .. } => "empty-voters",
             Self::LoseSecondDisk { .. } => "lose-second-disk",
             Self::Rolling { .. } => "rolling-restart",
             Self::RebootInProposal { .. } => "reboot-in-proposal",
             Self::Spoil { .. } => "spoil",
+            Self::Misconfigure { .. } => "misconfigure",
             Self::Garble { .. } => "garble",
             Self::Relocate => "relocate",
         }
@@ -333,6 +366,7 @@ impl Fault {
             | Self::FillSecondDisk { lasts }
             | Self::NoSpaceFor { lasts, .. }
             | Self::BreakDisk { lasts }
+            | Self::Misconfigure { lasts, .. }
             | Self::SlowLink { lasts, .. } => Some(lasts),
             Self::Kill { .. }
             | Self::PowerLoss { .. }
@@ -343,12 +377,15 @@ impl Fault {
             | Self::FailWrite
             | Self::FailReads(_)
             | Self::ClockJump(_)
+            | Self::WrongClock { .. }
             | Self::Rot { .. }
             | Self::Ambush { .. }
             | Self::Drift(_)
             | Self::KillMany { .. }
             | Self::Wipe { .. }
             | Self::WipeVoter { .. }
+            | Self::OldCopy { .. }
+            | Self::EmptyVoters { .. }
             | Self::LoseSecondDisk { .. }
             | Self::Rolling { .. }
             | Self::RebootInProposal { .. }
@@ -356,6 +393,14 @@ impl Fault {
             | Self::Garble { .. }
             | Self::Relocate => None,
         }
+    }
+
+    /// The node that it strikes in a cluster of `nodes`, unless that is left to chance.
+    pub(crate) fn target(self, nodes: u32) -> Option<u32> {
+        if let Self::WrongClock { node, .. } = self {
+            return Some(node % nodes + 1);
+        }
+        if let Self::Rot { node, .. } = self { Some(node) } else { None }
     }
 
     /// When its node goes on by old metadata, in ns after it has struck.
@@ -368,7 +413,10 @@ impl Fault {
 
     /// Whether copies go with it for good.
     pub(crate) fn takes_a_disk(self) -> bool {
-        matches!(self, Self::Wipe { .. } | Self::WipeVoter { .. } | Self::LoseSecondDisk { .. })
+        matches!(
+            self,
+            Self::Wipe { .. } | Self::WipeVoter { .. } | Self::LoseSecondDisk { .. } | Self::OldCopy { .. } | Self::EmptyVoters { .. }
+        )
     }
 }
 

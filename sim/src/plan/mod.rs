@@ -2,6 +2,7 @@
 //! does not shift the others.
 
 pub(crate) mod bounds;
+mod clocks;
 mod compaction;
 pub mod current;
 mod delays;
@@ -10,8 +11,10 @@ pub(crate) mod fault;
 mod fetchers;
 mod group;
 pub(crate) mod limits;
+pub(crate) mod mistakes;
 mod names;
 pub(crate) mod nodes;
+mod old_disks;
 mod plain;
 pub(crate) mod profile;
 mod quorum;
@@ -30,8 +33,6 @@ use klamm_core::wire::batch::Compression;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-pub use crate::compat::faults::{Fault, Plan, Spoilt};
-pub use crate::compat::profile::Profile;
 pub use compaction::CompactionKnobs;
 pub use fault::DRIFT_MAX;
 pub(crate) use fault::STALL_BEYOND_LOAD;
@@ -44,7 +45,7 @@ pub use tiering::TieringKnobs;
 pub use topics::TopicKnobs;
 pub use traffic::Traffic;
 
-const MS: u64 = 1_000_000;
+pub(crate) const MS: u64 = 1_000_000;
 /// In nanoseconds.
 pub(crate) const SECOND: u64 = 1_000 * MS;
 

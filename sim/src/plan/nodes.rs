@@ -120,8 +120,10 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
             None => ("controller.quorum.voters", of_voters(&|node| format!("{node}@node-{node}:9093"))),
             Some(_) => ("controller.quorum.bootstrap.servers", of_voters(&|node| format!("node-{node}:9093"))),
         });
-        all.push(("min.insync.replicas", plan.min_isr.to_string()));
-        all.push(("default.replication.factor", plan.replication.to_string()));
+        if !plan.omits_replication_keys() {
+            all.push(("min.insync.replicas", plan.min_isr.to_string()));
+            all.push(("default.replication.factor", plan.replication.to_string()));
+        }
         // Where it is not set, it is bounded by the brokers that there are when all voters have registered. That may be one, which must not be the
         // one that loses what it has.
         if plan.controllers > 0 || plan.loses_a_copy() {

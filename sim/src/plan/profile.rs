@@ -168,7 +168,7 @@ impl Profile {
                 let stops = matches!(fault, F::Restart { .. } | F::Rolling { .. } | F::RebootInProposal { .. });
                 stops || fault.takes_a_disk()
             }
-            Self::Clocks => matches!(fault, F::ClockJump(_) | F::Drift(_)),
+            Self::Clocks => matches!(fault, F::ClockJump(_) | F::WrongClock { .. } | F::Drift(_)),
             Self::Metadata => matches!(fault, F::Laggards { .. }),
             Self::Directories => matches!(fault, F::BreakDisk { .. } | F::LoseSecondDisk { .. }),
             Self::Stalls => matches!(fault, F::StallDisk { .. }),

@@ -13,7 +13,6 @@ pub(crate) const LIST_OFFSETS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The settings of a run with tiered topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct TieringKnobs {
     /// `remote.log.segment.bytes`
     pub segment_bytes: u64,

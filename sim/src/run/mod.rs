@@ -10,7 +10,6 @@ mod phases;
 pub mod shrink;
 pub mod tape;
 
-pub use crate::compat::faults::{run, run_by};
 pub use mesh::apps::Ended;
 pub(crate) use mesh::apps::{Apps, run_apps};
 pub use mesh::large::{Size, run_large};

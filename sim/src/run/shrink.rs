@@ -4,8 +4,6 @@
 //! Whatever is left out shifts what comes behind it, and with that the moments that the bug needs. So what cannot be left out by itself is left out by another
 //! chance: the smaller plan is run with some more seeds.
 
-pub use crate::compat::faults::{Run, shrink};
-
 use crate::plan::current::{Fault, Plan};
 use crate::plan::{SIMPLER, STALL_BEYOND_LOAD};
 use crate::run::tape::current::Tape;

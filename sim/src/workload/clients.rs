@@ -61,7 +61,7 @@ const LIGHT_RECORD_EVERY: Duration = Duration::from_millis(40);
 pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, chance: &Chance) -> Vec<(ClientId, BoxedActor)> {
     for book in [book, side] {
         let book = &mut *book.borrow_mut();
-        (book.gone, book.misdates, book.rots) = (gone(plan), is_misdating(plan), plan.rots());
+        (book.gone, book.misdates) = (gone(plan), is_misdating(plan));
     }
     side.borrow_mut().uploaded = book.borrow().uploaded.clone();
     let at = at.to_vec();
@@ -235,16 +235,11 @@ fn topic_configs(plan: &Plan, knobs: &TopicKnobs) -> Vec<(&'static str, String)>
     configs
 }
 
-/// By how many ms the node's wall clock jumps, each time.
-fn jumps(plan: &Plan) -> impl Iterator<Item = i64> {
-    plan.faults.iter().map(|(_, fault)| if let Fault::ClockJump(by) = fault { *by } else { 0 })
-}
-
-/// The node's clock may fall so far behind that it refuses records as dated too far ahead.
+/// Most clocks may fall so far behind that the cluster refuses records as dated too far ahead.
 fn is_misdating(plan: &Plan) -> bool {
     const AHEAD_MAX_MS: i64 = 3_600_000;
     let spread = plan.producers.iter().map(|knobs| knobs.time_spread_ms).max().unwrap_or(0);
-    spread - jumps(plan).map(|by| by.min(0)).sum::<i64>() >= AHEAD_MAX_MS
+    spread + plan.believed_clock_error_ms() >= AHEAD_MAX_MS
 }
 
 /// By how many ms a clock is wrong in the end that ran too fast or too slow all the time.
@@ -253,10 +248,9 @@ fn drifted(plan: &Plan) -> i64 {
 }
 
 fn gone(plan: &Plan) -> Gone {
-    // A jump that was planned may not strike, so only those count that go forward.
     let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(by) if *by > 0));
     let drifted = if drifts { drifted(plan) } else { 0 };
-    let skew_ms = jumps(plan).map(|by| by.max(0)).sum::<i64>() + drifted;
+    let skew_ms = plan.believed_clock_error_ms() + plan.dated_ahead_ms() + drifted;
     Gone::new(plan.trim.and_then(|trim| trim.retention), skew_ms)
 }
 
@@ -264,7 +258,7 @@ fn gone(plan: &Plan) -> Gone {
 pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::Kept {
     let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(_)));
     let drifted = if drifts { 2 * drifted(plan) } else { 0 };
-    let kept = compacted::Kept::new(knobs, jumps(plan).map(i64::abs).sum::<i64>() + drifted);
+    let kept = compacted::Kept::new(knobs, plan.believed_clock_error_ms() + plan.stamp_lag_ms() + drifted);
     // Kafka does not tell how far it has compacted, so a consumer can read a value from it after another replica has removed the tombstone.
     let has_kafka = plan.brokers().count() > 1 && plan.has_kafka_without_extensions();
     if has_kafka && knobs.has_short_retention() { compacted::Kept { tombstones_ms: 0, ..kept } } else { kept }

@@ -24,7 +24,7 @@ enum State {
 
 /// Whether an error says that another node may know better, or the same one in a while.
 #[must_use]
-pub fn is_elsewhere(error: ErrorCode) -> bool {
+pub(crate) fn is_elsewhere(error: ErrorCode) -> bool {
     [
         ErrorCode::NOT_LEADER_OR_FOLLOWER,
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,

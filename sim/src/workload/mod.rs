@@ -40,8 +40,6 @@ pub(crate) mod visitor;
 pub mod voters;
 pub mod whole;
 
-pub use crate::compat::{fleeting, line, solo};
-
 use gone::Gone;
 use group::Ledger;
 use klamm_core::client::{Topic, TopicPartition};
@@ -94,8 +92,6 @@ pub struct Shared {
     pub rest: Duration,
     /// The node's clock may be so wrong that it refuses records by right.
     pub misdates: bool,
-    /// A disk rots: a batch may be damaged until its node finds out.
-    pub rots: bool,
     /// The offsets that the last reader saw, by key.
     pub in_the_end: BTreeMap<Key, Vec<i64>>,
     /// What is known of each partition of the compacted topic.

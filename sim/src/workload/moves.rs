@@ -45,7 +45,7 @@ impl Moves {
         topics.extend(plan.transaction_topics().map(|topic| sized(&topic, plan.replication)));
         let nodes: Vec<BrokerId> = plan.brokers().map(|node| BrokerId(node as i32)).collect();
         // Where the only copy may be the one that is gone, or rots.
-        let least = if plan.loses_a_copy() || plan.rots() { nodes.len().min(2) } else { 1 };
+        let least = if plan.loses_a_copy() || plan.corrupts_segments() { nodes.len().min(2) } else { 1 };
         Self {
             topics,
             nodes,

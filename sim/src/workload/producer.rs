@@ -142,7 +142,6 @@ impl ProducerActor {
                     Event::Rejected { record, why } => self.end(now, record, Completion::fail(show::send_error(why))),
                     Event::Flushed { .. } => {}
                 },
-                _ => unreachable!("the producer handles every effect"),
             }
         }
     }

@@ -126,7 +126,6 @@ impl TopicChurn {
         let bytes = answer.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
         let batches = match Batch::all(&bytes) {
             Ok(batches) => batches,
-            Err(_) if self.book.borrow().rots => return None,
             Err(bad) => {
                 self.violation(format!("a consumer received a corrupt batch [{bad}]"));
                 return None;

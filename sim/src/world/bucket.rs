@@ -64,7 +64,6 @@ impl Objects {
             RemoteOp::Delete { keys } => self.delete(keys),
             RemoteOp::DeleteAll { dir } => self.delete(self.below(&dir).cloned().collect()),
             RemoteOp::FindTime { batch, time, from } => return find_time(&batch, time, from),
-            _ => unreachable!("the bucket handles every operation"),
         }
         Ok(RemoteReply::Done)
     }

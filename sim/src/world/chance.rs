@@ -5,8 +5,8 @@
 use crate::random::Random as _;
 use crate::world::actor::{self, ClientId};
 use crate::world::trace::Trace;
+use klamm_core::protocol::ApiKey;
 use klamm_core::rng::{self, Rng};
-use klamm_core::wire::ApiKey;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::hash::BuildHasherDefault;
@@ -118,9 +118,11 @@ pub enum Message {
 }
 
 impl Message {
-    /// Tapes name a delay by its API, and have one name for all APIs that came after the first release.
-    pub(crate) fn of(api: klamm_core::protocol::ApiKey) -> Self {
-        Self::Api(ApiKey::from_number(api.number()).unwrap_or(ApiKey::Envelope))
+    /// Tapes name a delay by its API. Their format has names for these APIs, and `Envelope` for all others.
+    pub(crate) fn of(api: ApiKey) -> Self {
+        let is_named =
+            matches!(api.number(), 0..=3 | 8..=16 | 18..=23 | 32..=35 | 37 | 42..=47 | 52..=60 | 62..=64 | 67..=70 | 73..=75 | 80..=82);
+        Self::Api(if is_named { api } else { ApiKey::Envelope })
     }
 }
 

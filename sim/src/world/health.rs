@@ -104,8 +104,8 @@ impl Health {
         let until = now.saturating_add(fault.lasts().unwrap_or(0));
         match fault {
             F::Kill { .. } | F::PowerLoss { .. } | F::Restart { .. } | F::Ambush { .. } | F::KillMany { .. } | F::Rolling { .. } => {}
-            F::PauseClient(_) | F::Spoil { .. } | F::Drift(_) | F::DelayMessage { .. } => {}
-            F::Pause(_) | F::SlowDisk { .. } | F::ClockJump(_) | F::Refuse(_) => self.affect(node, until),
+            F::Pause(_) | F::SlowDisk { .. } | F::ClockJump(_) | F::WrongClock { .. } | F::Refuse(_) => self.affect(node, until),
+            F::PauseClient(_) | F::Misconfigure { .. } | F::Spoil { .. } | F::Drift(_) | F::DelayMessage { .. } => {}
             F::StallDisk { .. } => self.affect(node, until + SLOW_WINDOW),
             // These choose further nodes or connections by themselves.
             F::Cut(_) | F::OneWay(_) | F::Ring(_) | F::SlowLink { .. } | F::Stall(_) | F::LateMetadata(_) | F::Laggards { .. } => {
@@ -118,6 +118,7 @@ impl Health {
             F::Wipe { .. } | F::WipeVoter { .. } | F::LoseSecondDisk { .. } | F::RebootInProposal { .. } | F::Relocate => {
                 self.affect_all(u64::MAX)
             }
+            F::OldCopy { .. } | F::EmptyVoters { .. } => self.affect_all(u64::MAX),
         }
     }
 

@@ -1,12 +1,9 @@
-//! The flags, tapes and Rust programs of all releases still work. See `docs/COMPATIBILITY.md`.
+//! The flags and tapes of all releases still work. See `docs/COMPATIBILITY.md`.
 
 #[path = "../../../.ci/compat/flags.rs"]
 mod flags;
 #[path = "../../../.ci/compat/json.rs"]
 mod json;
-#[cfg(not(madsim))]
-#[path = "../../../.ci/compat/ad398ea/program.rs"]
-mod program;
 
 use klamm_sim::tape::current::Tape;
 
@@ -27,7 +24,5 @@ fn released_tapes_are_read_whole() {
     for text in TAPES {
         let decoded = serde_json::to_value(Tape::decode(text).expect("a tape")).expect("JSON");
         json::assert_contains(&decoded, &serde_json::from_str(text).expect("JSON"), "tape");
-        let released = klamm_sim::tape::Tape::decode(text).expect("it has only released faults");
-        assert_eq!(serde_json::to_value(&released).expect("JSON"), decoded);
     }
 }

@@ -1,6 +1,5 @@
 //! Rules for the structure of the source code: which modules may import which.
 
-mod compat;
 mod imports;
 
 use imports::{Crate, Imports};

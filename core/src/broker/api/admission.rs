@@ -157,6 +157,8 @@ impl Admission {
                 }
                 Some("the ACLs are not loaded yet")
             }
+            // Other nodes may have an authorizer that this one lacks, or fewer super users.
+            Sender::Client(_) if shows_metadata(api) && !metadata.is_caught_up(cx) => Some("the ACLs are not loaded yet"),
             Sender::Client(_) => None,
         }
     }
@@ -204,6 +206,26 @@ impl Admission {
     pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
         self.amendments.keys().map(|token| token.conn).chain(self.security_configs.connections())
     }
+}
+
+/// On a controller listener, this node's own file decides who may act as a node. Otherwise one wrong file could keep the quorum from forming, and
+/// its node from registering the corrected settings.
+pub(crate) fn recognize_node(cx: &Context, metadata: &MetadataManager, origin: Origin, sender: Sender, api: ApiKey) -> Sender {
+    let Sender::Client(identity) = &sender else { return sender };
+    if !origin.is_controller_listener(cx) {
+        return sender;
+    }
+    // A controller listener serves only the metadata log to a `Fetch`. Brokers create the internal topics.
+    let is_sent_by_nodes = matches!(api, ApiKey::Fetch | ApiKey::DescribeCluster)
+        || !is_served_on_listener(api, false)
+        || (api == ApiKey::CreateTopics && metadata.is_active());
+    let acls = metadata.is_caught_up(cx).then(|| metadata.image().security().acls());
+    if is_sent_by_nodes && cx.authorizer().is_node_by_own_file(acls, identity) { Sender::ThisNode } else { sender }
+}
+
+/// Whether a controller responds from its own copy of the metadata, even before that is current.
+fn shows_metadata(api: ApiKey) -> bool {
+    matches!(api, ApiKey::DescribeConfigs | ApiKey::DescribeAcls | ApiKey::DescribeUserScramCredentials)
 }
 
 fn total_config_bytes(image: &Image) -> usize {

@@ -5,19 +5,24 @@
 //!                          │   ▲   │
 //!                          ▼   │   └──► Rejected         the error is sent after a delay, and the connection closed
 //!                      Authenticated                     a new handshake starts a re-authentication (KIP-368)
+//!                          │
+//!                          └──► Revoked                  its SCRAM credential has changed, and the connection is closed (docs/adr/0032)
 //! ```
 
+use super::connections::Connections;
 use super::delayed::Delayed;
 use super::{Origin, errors};
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline, LOCAL, SecurityEvent};
+use crate::broker::controller::is_internal_controller_api;
 use crate::broker::metadata::MetadataManager;
-use crate::collections::SortedMap;
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::ErrorCode;
 use crate::id::{ConnId, ListenerId};
-use crate::protocol::{Request, Response};
-use crate::security::Identity;
+use crate::protocol::{ApiKey, Request, Response};
 use crate::security::sasl::{self, Exchange, Mechanism, Step, Verified};
+use crate::security::scram::{Credential, Scram};
+use crate::security::{Identity, Security};
 use crate::time::{Instant, Timestamp};
 use crate::wire::api::sasl_authenticate::SaslAuthenticateResponse;
 use crate::wire::api::sasl_handshake::SaslHandshakeResponse;
@@ -30,6 +35,7 @@ use std::time::Duration;
 const SASL_PROTOCOLS: [i16; 2] = [2, 3];
 
 const UNEXPECTED: &str = "Unexpected Kafka request during SASL authentication.";
+const REVOKED: &str = "its user was deleted, or has a new password";
 
 /// The SASL settings of a node. They hold secrets, so they are not part of its [`Config`](crate::broker::Config).
 #[derive(Clone, Debug)]
@@ -37,13 +43,20 @@ pub struct SaslConfig {
     listeners: BTreeMap<ListenerId, sasl::Listener>,
     failure_delay: Duration,
     random: fn(&mut [u8]),
+    node_users: Vec<String>,
 }
 
 impl SaslConfig {
     /// `failure_delay` is `connection.failed.authentication.delay.ms`. `random` fills nonces: in production it must ask the operating system.
     #[must_use]
     pub fn new(listeners: BTreeMap<ListenerId, sasl::Listener>, failure_delay: Duration, random: fn(&mut [u8])) -> Self {
-        Self { listeners, failure_delay, random }
+        Self { listeners, failure_delay, random, node_users: Vec::new() }
+    }
+
+    /// Names the SCRAM users that this node logs in with at other nodes.
+    #[must_use]
+    pub fn with_node_users(self, node_users: Vec<String>) -> Self {
+        Self { node_users, ..self }
     }
 }
 
@@ -83,6 +96,7 @@ enum State {
     Verifying { attempt: Attempt, origin: Origin, authorization_id: String },
     Authenticated { mechanism: Mechanism, expires: Option<Instant> },
     Rejected,
+    Revoked,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -96,6 +110,8 @@ struct Session {
     listener: ListenerId,
     identity: Identity,
     state: State,
+    /// It has this node's own user, and has sent a request that only nodes send.
+    is_from_node: bool,
 }
 
 impl Session {
@@ -111,6 +127,8 @@ impl Session {
 pub(crate) struct Authentication {
     config: SaslConfig,
     sessions: SortedMap<ConnId, Session>,
+    /// The credentials with which sessions have logged in. Each is in the metadata, until `on_metadata_changed` removes it here.
+    credentials: SortedMap<(String, Scram), Credential>,
     failures: Delayed<Response>,
 }
 
@@ -123,7 +141,7 @@ impl Authentication {
         let endpoint = cx.config().endpoints.iter().chain(&cx.config().controllers).nth(listener.0.into());
         let has_sasl = endpoint.is_some_and(|it| SASL_PROTOCOLS.contains(&it.security)) || self.config.listeners.contains_key(&listener);
         let state = if has_sasl { State::AwaitingHandshake } else { State::WithoutSasl };
-        self.sessions.insert(conn, Session { listener, identity: Identity::anonymous(ip), state });
+        self.sessions.insert(conn, Session { listener, identity: Identity::anonymous(ip), state, is_from_node: false });
     }
 
     /// As in Kafka, a certificate names the principal only on a listener without SASL.
@@ -139,7 +157,58 @@ impl Authentication {
             State::Authenticated { expires: Some(at), .. } if at <= cx.now() && !mutant!(SessionNeverExpires) => Sender::Suspended,
             State::WithoutSasl | State::Authenticated { .. } => Sender::Client(session.identity.clone()),
             State::AwaitingHandshake => Sender::Unauthenticated,
-            State::Exchanging(..) | State::Verifying { .. } | State::Rejected => Sender::Suspended,
+            State::Exchanging(..) | State::Verifying { .. } | State::Rejected | State::Revoked => Sender::Suspended,
+        }
+    }
+
+    /// Recognizes the connections of other nodes, and keeps a fetch from waiting beyond the expiry of its token.
+    pub(crate) fn on_request(&mut self, cx: &Context, conn: ConnId, request: &mut Request) {
+        let Some(session) = self.sessions.get_mut(&conn) else { return };
+        if let State::Authenticated { mechanism: Mechanism::OAuthBearer, expires: Some(expires) } = session.state {
+            limit_wait(request, expires.since(cx.now()));
+        } else if matches!(session.state, State::Authenticated { mechanism: Mechanism::Scram(_), .. }) && !session.is_from_node {
+            session.is_from_node = is_between_nodes(request) && self.config.node_users.iter().any(|user| user == session.identity.name());
+        }
+    }
+
+    /// Ends the sessions whose SCRAM credential was deleted or replaced.
+    pub(crate) fn on_metadata_changed(&mut self, cx: &mut Context, security: &Security, connections: &Connections) {
+        let is_outdated = |(user, scram): &(String, Scram), known: &mut Credential| security.credential(user, *scram) != Some(&*known);
+        let outdated: SortedSet<(String, Scram)> = self.credentials.extract_if(.., is_outdated).map(|(key, _)| key).collect();
+        if outdated.is_empty() || mutant!(DeletedUserStays) {
+            return;
+        }
+        let mut kept = None;
+        for (conn, session) in self.sessions.iter_mut() {
+            let State::Authenticated { mechanism: Mechanism::Scram(scram), .. } = session.state else { continue };
+            let login = (session.identity.name().to_owned(), scram);
+            if !outdated.contains(&login) {
+                continue;
+            }
+            // A node cannot log in with a new password until it restarts, and replication would stop meanwhile.
+            if session.is_from_node {
+                kept = Some(login.0);
+                continue;
+            }
+            probe!("a session ends because its credential has changed");
+            session.state = State::Revoked;
+            // A user who changes their own password gets the response.
+            if !connections.is_handling(*conn, ApiKey::AlterUserScramCredentials) {
+                cx.close(*conn, REVOKED);
+            }
+        }
+        if let Some(user) = kept {
+            cx.warn(format!(
+                "the SCRAM credential of user {user:?}, which nodes log in with, has changed. Their open connections continue; \
+                 restart each node with a valid login"
+            ));
+        }
+    }
+
+    /// Closes a connection that was kept for the response to its AlterUserScramCredentials request.
+    pub(crate) fn on_credentials_altered(&self, cx: &mut Context, conn: ConnId) {
+        if self.sessions.get(&conn).is_some_and(|session| matches!(session.state, State::Revoked)) {
+            cx.close(conn, REVOKED);
         }
     }
 
@@ -160,6 +229,7 @@ impl Authentication {
             State::Exchanging(..) | State::Verifying { .. } | State::Rejected => {
                 return self.reject(cx, origin, (name, None, "second handshake"), response(ErrorCode::ILLEGAL_SASL_STATE, &[]));
             }
+            State::Revoked => return cx.close(origin.token.conn, REVOKED),
         };
         let is_allowed = |mechanism: &Mechanism| enabled.contains(mechanism) && previous.is_none_or(|previous| previous == *mechanism);
         let Some(mechanism) = Mechanism::named(name).filter(is_allowed) else {
@@ -179,14 +249,20 @@ impl Authentication {
             }
             State::Exchanging(attempt, exchange) => {
                 let listener = &self.config.listeners[&session.listener];
-                let step = exchange.clone().step(message, listener, metadata.image().security(), self.config.random);
+                let security = metadata.image().security();
+                let step = exchange.clone().step(message, listener, security, self.config.random);
+                if let (Step::Accepted { user, .. }, Mechanism::Scram(scram)) = (&step, attempt.mechanism)
+                    && let Some(credential) = security.credential(user, scram)
+                {
+                    self.credentials.insert((user.clone(), scram), credential.clone());
+                }
                 self.take(cx, origin, *attempt, step);
             }
             State::WithoutSasl | State::Authenticated { .. } => {
                 let why = "SaslAuthenticate request received after successful authentication";
                 cx.reply(origin.token, error_response(ErrorCode::ILLEGAL_SASL_STATE, why.to_owned()));
             }
-            State::AwaitingHandshake | State::Verifying { .. } | State::Rejected => {
+            State::AwaitingHandshake | State::Verifying { .. } | State::Rejected | State::Revoked => {
                 cx.close(origin.token.conn, "there was no SASL handshake")
             }
         }
@@ -296,9 +372,40 @@ impl Authentication {
     }
 }
 
+fn limit_wait(request: &mut Request, wait: Duration) {
+    let wait_ms = i32::try_from(wait.as_millis()).unwrap_or(i32::MAX);
+    if let Request::Fetch(fetch) = request {
+        fetch.max_wait_ms = fetch.max_wait_ms.min(wait_ms);
+    } else if let Request::ShareFetch(fetch) = request {
+        fetch.max_wait_ms = fetch.max_wait_ms.min(wait_ms);
+    }
+}
+
+/// Whether producers and consumers never send this request.
+fn is_between_nodes(request: &Request) -> bool {
+    if let Request::Fetch(fetch) = request {
+        return fetch.replica_id.0 >= 0 || fetch.replica_state.replica_id.0 >= 0;
+    }
+    if let Request::AddPartitionsToTxn(body) = request {
+        return !body.transactions.is_empty();
+    }
+    is_internal_controller_api(request.api())
+        || matches!(
+            request.api(),
+            ApiKey::Envelope
+                | ApiKey::FetchSnapshot
+                | ApiKey::WriteTxnMarkers
+                | ApiKey::InitializeShareGroupState
+                | ApiKey::ReadShareGroupState
+                | ApiKey::WriteShareGroupState
+                | ApiKey::DeleteShareGroupState
+                | ApiKey::ReadShareGroupStateSummary
+        )
+}
+
 /// A session ends with its token, if not earlier. Zero would tell the client that it never ends.
 fn lifetime(cx: &Context, session_max: Option<Duration>, token_expires: Option<Timestamp>) -> Option<Duration> {
-    let of_token = token_expires.map(|expires| ms(expires.0.saturating_sub(cx.wall().0).max(1)));
+    let of_token = token_expires.map(|expires| ms(expires.0.saturating_sub(cx.own_clock().wall.0).max(1)));
     session_max.into_iter().chain(of_token).min()
 }
 

@@ -53,7 +53,8 @@ impl AutoTopicCreation {
         }
         let request = CreateTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() };
         if metadata.is_active() {
-            let Plan { records, response } = cx.planner(metadata.planned()).create_topics(&request);
+            let brokers = metadata.cluster_size(cx);
+            let Plan { records, response } = cx.planner(metadata.planned()).create_topics_with(&request, brokers);
             self.log_failures(cx, &response.topics);
             metadata.propose(cx, replicas, records);
         } else if self.calls.is_empty() {
@@ -92,7 +93,7 @@ impl AutoTopicCreation {
                 SHARE_STATE_TOPIC => SHARE_STATE_FACTOR,
                 _ => "default.replication.factor",
             };
-            let hint = if *code == ErrorCode::INVALID_REPLICATION_FACTOR {
+            let hint = if *code == ErrorCode::INVALID_REPLICATION_FACTOR && !why.contains(key) {
                 format!(". Start more brokers, or lower {key}")
             } else {
                 String::new()
@@ -184,8 +185,7 @@ fn coordinator_topic(
 /// every voter has registered as a broker. Otherwise a cluster that is still starting would keep one replica for good.
 fn replication_factor(cx: &Context, metadata: &MetadataManager, key: &str, configured: i16) -> i16 {
     let (config, brokers) = (cx.config(), metadata.planned().brokers());
-    let are_all_known = metadata.quorum().is_some_and(|quorum| quorum.voters().iter().all(|voter| brokers.contains_key(&voter.id)));
-    if config.fixed.contains_key(key) || !are_all_known {
+    if config.fixed.contains_key(key) || !metadata.are_voters_registered() {
         return configured;
     }
     configured.min(i16::try_from(brokers.len()).unwrap_or(i16::MAX))

@@ -63,7 +63,7 @@ enum Outcome {
 struct Slot {
     correlation: CorrelationId,
     version: i16,
-    is_produce: bool,
+    api: ApiKey,
     outcome: Outcome,
 }
 
@@ -85,7 +85,9 @@ impl Connection {
     fn due(&self) -> Option<&QueuedRequest> {
         let request = self.queue.front().filter(|_| self.throttled_until.is_none())?;
         let can_overlap = || {
-            matches!(request.body, Request::Produce(_)) && self.slots.len() < OVERLAP_MAX && self.slots.iter().all(|slot| slot.is_produce)
+            matches!(request.body, Request::Produce(_))
+                && self.slots.len() < OVERLAP_MAX
+                && self.slots.iter().all(|slot| slot.api == ApiKey::Produce)
         };
         (self.slots.is_empty() || can_overlap()).then_some(request)
     }
@@ -168,6 +170,11 @@ impl Connections {
         self.peer(conn).map(|peer| peer.ip().to_canonical())
     }
 
+    /// Whether a request of this API awaits its response.
+    pub(super) fn is_handling(&self, conn: ConnId, api: ApiKey) -> bool {
+        self.open.get(&conn).is_some_and(|connection| connection.slots.iter().any(|slot| slot.api == api))
+    }
+
     /// The listener of each open connection.
     pub(crate) fn listeners(&self) -> impl Iterator<Item = ListenerId> {
         self.open.values().map(|connection| connection.listener)
@@ -204,7 +211,7 @@ impl Connections {
             }
             let (request, seq) = (connection.queue.pop_front()?, connection.answered + connection.slots.len() as u64);
             let RequestHeader { correlation, version, api, .. } = request.header;
-            connection.slots.push_back(Slot { correlation, version, is_produce: api == ApiKey::Produce, outcome: Outcome::Pending });
+            connection.slots.push_back(Slot { correlation, version, api, outcome: Outcome::Pending });
             if !connection.queue.is_empty() {
                 self.ready.insert(conn);
             }

@@ -48,8 +48,9 @@ struct Configs<'a> {
 }
 
 impl Configs<'_> {
+    /// A broker is described with its own configs, so that the operator can see which node differs.
     fn layers(&self) -> Layers<'_> {
-        self.image.layers(self.config)
+        Layers { broker: self.image.properties(&Resource::broker(self.config.id)), ..self.image.layers(self.config) }
     }
 
     fn describe_resource(
@@ -102,8 +103,8 @@ impl Configs<'_> {
         }
         let own = self.image.properties(&Resource::topic(topic));
         let describe = |topic_key: &TopicKey| {
-            let (value, _) = topic_key.effective(own, self.layers());
-            let synonyms = topic_key.synonyms(own, self.layers());
+            let (value, _) = topic_key.effective(own, self.image.layers(self.config));
+            let synonyms = topic_key.synonyms(own, self.image.layers(self.config));
             describe_key(&topic_key.key, value.map(|v| v.to_string()), false, synonyms)
         };
         let shown = |k: &&TopicKey| !k.is_internal || own.contains_key(k.key.name);

@@ -13,7 +13,7 @@ use crate::wire::api::alter_replica_log_dirs::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse,
 };
 use crate::wire::api::describe_log_dirs::{
-    DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic,
+    DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic, KlammAlert,
 };
 
 pub(crate) fn describe(
@@ -44,7 +44,9 @@ pub(crate) fn describe(
         result
     };
     let results = cx.config().data_dirs().map(result).collect();
-    DescribeLogDirsResponse { results, ..Default::default() }
+    let alerts = cx.alerts().map(|(alert, message)| KlammAlert { is_error: alert.is_error(), message: message.to_owned() });
+    let klamm_alerts = if wants_health { alerts.collect() } else { Vec::new() };
+    DescribeLogDirsResponse { results, klamm_alerts, ..Default::default() }
 }
 
 fn describe_dir(cx: &Context, replicas: &ReplicaManager, dir: DirId, is_requested: impl Fn(&Partition) -> bool) -> DescribeLogDirsResult {

@@ -28,7 +28,7 @@ pub(crate) fn alter(
     plan: impl FnOnce(&mut Planner<'_>) -> Planned,
 ) {
     let needs_authorizer = matches!(request, Request::CreateAcls(_) | Request::DeleteAcls(_));
-    let planned = if needs_authorizer && !cx.authorizer().is_enabled() {
+    let planned = if needs_authorizer && !cx.authorizer().is_configured() {
         Err(Refusal::new(ErrorCode::SECURITY_DISABLED, "No Authorizer is configured."))
     } else {
         check_support(metadata.planned()).and_then(|()| plan(&mut cx.planner(metadata.planned())))

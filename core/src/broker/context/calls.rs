@@ -8,7 +8,7 @@ use crate::client::io::Address;
 use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::id::{BrokerId, CallId, ConnId};
-use crate::protocol::{ApiKey, Request, Response};
+use crate::protocol::{Request, Response};
 use crate::time::Instant;
 use crate::{mutant, probe};
 use std::collections::VecDeque;
@@ -30,7 +30,6 @@ struct InFlight {
     deadline: Instant,
     /// How long the call may go without progress.
     timeout: Duration,
-    api: (ApiKey, i16),
     is_remote: bool,
     /// The target, if it was chosen because it was the active controller.
     controller: Option<BrokerId>,
@@ -61,17 +60,13 @@ impl Context {
         let (call, deadline, is_remote) = (CallId(self.network.next_call), self.now().after(timeout), to.id != self.me());
         self.network.next_call += 1;
         self.network.timeouts.set_at(deadline, call);
-        self.network.in_flight.insert(call, InFlight { deadline, timeout, api: (body.api(), version), is_remote, controller });
+        self.network.in_flight.insert(call, InFlight { deadline, timeout, is_remote, controller });
         if is_remote {
             self.emit(Effect::Call { call, to, version, body });
         } else {
             self.network.local_requests.push_back((call, version, body));
         }
         call
-    }
-
-    pub(crate) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
-        self.network.in_flight.get(&call).map(|call| call.api)
     }
 
     /// Records that a call has completed. Returns `false` if it had already timed out or been cancelled.

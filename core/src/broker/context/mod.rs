@@ -2,15 +2,20 @@
 //!
 //! `Context` holds no partitions, no metadata and no component. Each component keeps its own [`Timers`], [`Operations`] and [`Calls`].
 
+mod alerts;
 mod bucket;
 mod calls;
+mod cluster_time;
 mod disks;
 mod operations;
 mod security;
 mod status;
 mod timers;
 
+pub use alerts::Alert;
 pub(crate) use calls::{CONTROL_TIMEOUT, CallOutcome, Calls, LOCAL, broker_peer};
+pub use cluster_time::CLOCK_TOLERANCE_MS;
+pub(crate) use cluster_time::{ClusterTime, Jump};
 pub(crate) use disks::{Disks, Verdict, Write};
 pub(crate) use operations::{Operations, StoreOutcome};
 pub use security::{SecurityCounts, SecurityEvent};
@@ -20,7 +25,7 @@ pub(crate) use timers::{Deadline, TimerKind, Timers, earliest};
 use super::config::Config;
 use super::io::{Halt, Level};
 use crate::broker::Effect;
-use crate::config::{BrokerConfig, LogDir, QuorumConfig, broker};
+use crate::config::{BrokerConfig, LogDir, Properties, QuorumConfig, broker};
 use crate::controller::{Image, Planner};
 use crate::id::{BrokerId, ConnId, DirId, Uuid};
 use crate::protocol::Response;
@@ -45,11 +50,13 @@ pub(crate) enum Completion {
 pub(crate) struct Context {
     config: Config,
     now: Now,
+    cluster_time: ClusterTime,
     rng: Rng,
     status: Status,
     effects: VecDeque<Effect>,
     completions: VecDeque<Completion>,
     tickets: operations::Tickets,
+    alerts: alerts::Alerts,
     bucket: bucket::Bucket,
     disks: Disks,
     network: calls::Network,
@@ -66,11 +73,13 @@ impl Context {
             disks: Disks::new(config.broker.dirs.len()),
             config,
             now: Now::default(),
+            cluster_time: ClusterTime::default(),
             status: Status::new(Uuid(rng.random())),
             rng,
             effects: VecDeque::new(),
             completions: VecDeque::new(),
             tickets: operations::Tickets::default(),
+            alerts: alerts::Alerts::default(),
             bucket: bucket::Bucket::default(),
             network: calls::Network::default(),
         }
@@ -83,6 +92,12 @@ impl Context {
 
     pub(crate) fn config(&self) -> &BrokerConfig {
         &self.config.broker
+    }
+
+    /// Only the metadata component calls this, when the settings of the registered nodes change.
+    pub(crate) fn apply_cluster_settings(&mut self, overrides: Option<Properties>, authorizer: Authorizer) {
+        self.config.broker.overrides = overrides;
+        self.authorizer = authorizer;
     }
 
     pub(crate) fn quorum_config(&self) -> &QuorumConfig {
@@ -113,9 +128,16 @@ impl Context {
 
     pub(crate) fn set_clock(&mut self, now: Now) {
         self.now = now;
+        self.cluster_time.advance(now);
     }
 
+    /// Monotonic time, and [`Self::wall`].
     pub(crate) fn clock(&self) -> Now {
+        Now { at: self.now.at, wall: self.wall() }
+    }
+
+    /// This node's own clocks. Its wall clock may be wrong by years, so nothing is stamped or expires by it.
+    pub(crate) fn own_clock(&self) -> Now {
         self.now
     }
 
@@ -124,9 +146,18 @@ impl Context {
         self.now.at
     }
 
-    /// Wall-clock time, for record timestamps and retention only.
+    /// The cluster's time, for timestamps. Expiry must use [`ClusterTime::earliest`].
     pub(crate) fn wall(&self) -> Timestamp {
-        self.now.wall
+        self.cluster_time.latest()
+    }
+
+    pub(crate) fn time(&self) -> &ClusterTime {
+        &self.cluster_time
+    }
+
+    /// Only the metadata component changes the time.
+    pub(crate) fn time_mut(&mut self) -> &mut ClusterTime {
+        &mut self.cluster_time
     }
 
     pub(crate) fn rng(&mut self) -> &mut Rng {

@@ -17,7 +17,6 @@ const QUEUED_MAX: usize = 1024;
 
 /// An event of [`Broker::poll_security`](crate::broker::Broker::poll_security).
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum SecurityEvent {
     /// A connection has completed a SASL exchange. This precedes the effect with the last response.
     Authenticated {
@@ -76,7 +75,6 @@ pub enum SecurityEvent {
 
 /// Counts since the start of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SecurityCounts {
     /// Successful SASL exchanges.
     pub logins: u64,

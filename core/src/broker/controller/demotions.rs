@@ -31,10 +31,13 @@ impl QuorumController {
             return;
         }
         let unreachable: Vec<_> = metadata.planned().brokers().keys().copied().filter(|id| report.unreachable.contains(id)).collect();
+        // A broker that cannot follow the metadata log would not see the request for a handover.
+        let can_hand_over = !report.wants_leaders;
         let report = HealthReport { unreachable: unreachable.clone(), ..report };
         let Plan { records, response: Demoted { replicas: removed, leaders } } =
             self.demotions.report(cx.now(), &cx.planner(metadata.planned()), report);
-        if let Some((id, dir)) = worst.filter(|_| !records.is_empty()) {
+        let is_deferred = can_hand_over && self.defers_demotion(cx, metadata, replicas, &records);
+        if let Some((id, dir)) = worst.filter(|_| !records.is_empty() && !is_deferred) {
             probe!("the replicas in an impaired log directory are demoted");
             let condition = dir.condition.name();
             cx.warn(format!(

@@ -6,9 +6,8 @@ use crate::broker::config::period;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::{LogEnd, Plan};
+use crate::controller::{LogEnd, Plan, Record};
 use crate::request::Token;
-use crate::wire::api::elect_leaders::ElectLeadersRequest;
 use crate::wire::api::vote::VoteResponse;
 use crate::{mutant, probe};
 use std::time::Duration;
@@ -17,18 +16,6 @@ use std::time::Duration;
 const NEXT_BATCH: Duration = Duration::from_millis(10);
 
 impl QuorumController {
-    pub(crate) fn handle_elect_leaders(
-        &mut self,
-        cx: &mut Context,
-        metadata: &mut MetadataManager,
-        replicas: &mut ReplicaManager,
-        token: Token,
-        body: &ElectLeadersRequest,
-    ) {
-        let plan = cx.planner(metadata.planned()).elect_leaders_with(body, &self.log_ends);
-        self.propose(cx, metadata, replicas, token, plan);
-    }
-
     /// The response carries nothing. Brokers repeat their reports until their metadata shows a leader.
     pub(crate) fn handle_log_ends(
         &mut self,
@@ -43,10 +30,17 @@ impl QuorumController {
             return;
         }
         let Plan { records, response: elected } = self.log_ends.report(&cx.planner(metadata.planned()), reports);
-        for LogEnd { partition, broker, offset, .. } in elected {
+        for LogEnd { partition, broker, offset, conflict, .. } in elected {
             probe!("the replica with the longest log is elected");
             let topic = metadata.planned().topic_by_id(partition.topic).map_or("", |topic| &topic.name);
-            let why = "no replica is in the ISR or ELR";
+            let why = match conflict {
+                Some(_) => "the leader lacks committed records",
+                None if metadata.planned().partition(partition).is_some_and(|state| state.elr.contains(&broker)) => {
+                    probe!("the logs of two eligible replicas are compared");
+                    continue;
+                }
+                None => "no replica is in the ISR or ELR",
+            };
             cx.warn(format!(
                 "{topic}-{}: {why}; electing broker {broker}, which has the most complete log (end offset {offset})",
                 partition.index
@@ -65,9 +59,16 @@ impl QuorumController {
         self.timers.reset(cx, Duration::ZERO, Timer::ElectUncleanLeaders);
     }
 
-    pub(super) fn elect_preferred_leaders(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
-        self.demotions.expire(cx.now());
-        let Plan { records, response: has_more } = cx.planner(metadata.planned()).balance_leaders_with(&self.demotions);
+    /// Proposes the preferred elections of `PlannedChange::Balance`, and schedules the next ones.
+    pub(super) fn finish_balancing(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        records: Vec<Record>,
+        has_more: bool,
+    ) {
+        let has_more = has_more && !records.is_empty();
         if !records.is_empty() {
             probe!("leaders move back to their preferred replicas by themselves");
             metadata.propose(cx, replicas, records);

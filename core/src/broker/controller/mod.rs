@@ -5,7 +5,10 @@
 
 mod demotions;
 mod elections;
+mod handovers;
 mod sessions;
+
+pub(crate) use handovers::PlannedChange;
 
 use super::context::{Calls, Context, Deadline, Phase, TimerKind, Timers};
 use super::metadata::MetadataManager;
@@ -46,6 +49,7 @@ enum Timer {
     },
     ElectPreferredLeaders,
     ElectUncleanLeaders,
+    RetryPlannedChanges,
 }
 
 impl TimerKind for Timer {
@@ -56,6 +60,7 @@ impl TimerKind for Timer {
             Self::AbandonProposals { .. } => "timeout of a former controller's proposals",
             Self::ElectPreferredLeaders => "leader imbalance check",
             Self::ElectUncleanLeaders => "unclean leader election check",
+            Self::RetryPlannedChanges => "leader change that waits for a handover",
         }
     }
 }
@@ -73,6 +78,7 @@ pub(crate) struct QuorumController {
     sessions: Option<sessions::Sessions>,
     log_ends: LogEnds,
     demotions: Demotions,
+    handovers: handovers::Handovers,
     awaiting_commit: SortedMap<CommitId, HeldResponse>,
     /// Committed requests that wait for these local logs to be created.
     awaiting_logs: Vec<(SortedSet<PartitionId>, HeldResponse)>,
@@ -121,6 +127,7 @@ impl QuorumController {
         [Timer::ExpireSessions, Timer::ElectPreferredLeaders, Timer::ElectUncleanLeaders]
             .into_iter()
             .for_each(|timer| self.timers.cancel_all(timer));
+        self.abandon_planned_changes();
         self.abandon(|_, api| is_internal_controller_api(api));
         if let Some((last, _)) = self.awaiting_commit.last_key_value() {
             self.timers.set(cx, OUTCOME_TIMEOUT, Timer::AbandonProposals { last: *last });
@@ -214,7 +221,8 @@ impl QuorumController {
             Some(Timer::ProbeBroker(broker)) => self.probe_again(cx, metadata.image(), broker),
             // This node may be cut off from the others, which do know the outcome.
             Some(Timer::AbandonProposals { last }) => self.abandon(|id, _| id <= last),
-            Some(Timer::ElectPreferredLeaders) => self.elect_preferred_leaders(cx, metadata, replicas),
+            Some(Timer::ElectPreferredLeaders) => self.change_leaders(cx, metadata, replicas, PlannedChange::Balance),
+            Some(Timer::RetryPlannedChanges) => self.retry_planned_changes(cx, metadata, replicas),
             Some(Timer::ElectUncleanLeaders) => self.elect_unclean_leaders(cx, metadata, replicas),
             None => {}
         }
@@ -222,7 +230,8 @@ impl QuorumController {
 
     /// The connection of each request that it holds.
     pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
-        self.awaiting_commit.values().chain(self.awaiting_logs.iter().map(|(_, held)| held)).map(|held| held.token.conn)
+        let held = self.awaiting_commit.values().chain(self.awaiting_logs.iter().map(|(_, held)| held));
+        held.map(|held| held.token).chain(self.handovers.tokens()).map(|token| token.conn)
     }
 }
 

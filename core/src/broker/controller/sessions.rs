@@ -82,6 +82,9 @@ impl QuorumController {
             *conn = token.conn.max(*conn);
         }
         let plan = sessions.liveness.heartbeat(cx.now(), &mut cx.planner(metadata.planned()), body, metadata.end());
+        if plan.response.error_code.is_none() {
+            self.confirm_handovers(cx, body);
+        }
         self.propose(cx, metadata, replicas, token, plan);
         self.expire_sessions(cx, metadata, replicas);
     }

@@ -32,6 +32,10 @@ impl GroupRuntime {
         Self::new(Coordinator::new(GroupConfig::of(cx.config()), seed).with_limits(&cx.config().fixed))
     }
 
+    pub(crate) fn set_offsets_retention(&mut self, minutes: i64) {
+        self.coordinator.set_offsets_retention(ms(minutes * 60_000));
+    }
+
     /// Handles a request of any group API. `peer` is the client's address, and `restricted` its identity if ACLs apply to it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the router sends only group requests here")]
     pub(crate) fn handle(
@@ -117,6 +121,10 @@ pub(crate) fn caller(token: Token, peer: Option<IpAddr>, header: &RequestHeader)
 
 impl StateMachine for Coordinator {
     const TOPIC: &'static str = OFFSETS_TOPIC;
+
+    fn set_uncertainty(&mut self, ms: i64) {
+        Self::set_uncertainty(self, ms);
+    }
 
     fn poll(&mut self) -> Option<Decision> {
         self.poll_decision()

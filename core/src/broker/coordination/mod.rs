@@ -59,6 +59,8 @@ pub(crate) trait StateMachine {
     fn is_loading(&self, shard: PartitionIndex) -> bool;
     fn deadline(&self) -> Deadline;
     fn tick(&mut self, now: Now, image: &Image);
+    /// The true time may be this much before `Now::wall`. Whatever expires must be kept for as much longer.
+    fn set_uncertainty(&mut self, _ms: i64) {}
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,6 +91,7 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
 
     /// Lets `action` use the coordinator, and carries out the decisions that result.
     pub(crate) fn run(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, action: impl FnOnce(&mut C, Now)) {
+        self.coordinator.set_uncertainty(cx.time().uncertainty_ms());
         action(&mut self.coordinator, cx.clock());
         self.carry_out(cx, image, replicas);
     }
@@ -172,6 +175,7 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
         if replicas.leader(id).is_some() {
             outcome = outcome.and_then(|loaded| replicas.verify_loaded(id, loaded));
         }
+        self.coordinator.set_uncertainty(cx.time().uncertainty_ms());
         match outcome {
             Ok(Stored::Loaded(batches)) => self.coordinator.on_read(cx.clock(), id.index, run, &batches),
             Ok(other) => unreachable!("the store completed a load with {other:?}"),

@@ -37,6 +37,10 @@ impl TransactionRuntime {
         Self::new(TransactionCoordinator::new(Config::of(&cx.config().fixed)))
     }
 
+    pub(crate) fn set_id_expiration(&mut self, ms: i64) {
+        self.coordinator.set_id_expiration(ms);
+    }
+
     /// Takes a producer id from `take`, unless the coordinator still has an unused one.
     pub(crate) fn supply_id(&mut self, take: impl FnOnce() -> Option<ProducerId>) {
         self.coordinator.supply_id(take);
@@ -49,6 +53,10 @@ impl TransactionRuntime {
 
 impl StateMachine for TransactionCoordinator {
     const TOPIC: &'static str = TRANSACTIONS_TOPIC;
+
+    fn set_uncertainty(&mut self, ms: i64) {
+        Self::set_uncertainty(self, ms);
+    }
 
     fn poll(&mut self) -> Option<Decision> {
         self.poll_decision()

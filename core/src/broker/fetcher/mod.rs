@@ -4,6 +4,7 @@
 //! stalled or slow log directory are left out instead, and so are those that are catching up, once the in-sync ones are durable.
 
 mod compacted;
+mod conflicts;
 mod out_of_range;
 mod producers;
 mod reachability;
@@ -44,6 +45,8 @@ struct Position {
     log_start: Offset,
     /// The follower's disk is full, so it asks for no records.
     is_full: bool,
+    /// The follower's log has a corrupt batch, so the leader must not redirect consumers to it.
+    is_corrupt: bool,
 }
 
 /// The state of fetching from one leader.
@@ -117,6 +120,7 @@ enum Call {
     ListOffsets(BrokerId, LogBound),
     FetchSnapshot(BrokerId),
     Probe(BrokerId),
+    ReportConflicts,
 }
 
 /// Ends the backoff of the fetcher for this leader.
@@ -135,6 +139,7 @@ pub(crate) struct ReplicaFetchers {
     /// Leaders whose fetchers may be able to send. `send_ready` runs after all events are delivered, so that one request reflects all role changes.
     ready: BTreeSet<BrokerId>,
     failures: SortedMap<BrokerId, reachability::Failures>,
+    conflicts: conflicts::Conflicts,
     calls: Calls<Call>,
     timers: Timers<Backoff>,
 }
@@ -161,6 +166,7 @@ impl ReplicaFetchers {
     }
 
     pub(crate) fn remove_partition(&mut self, cx: &mut Context, id: PartitionId, leader: BrokerId) {
+        self.forget_conflict(cx, id);
         let Some(fetcher) = self.fetchers.get_mut(&leader).filter(|fetcher| fetcher.partitions.contains_key(&id)) else { return };
         fetcher.remove_from_session(id);
         fetcher.partitions.remove(&id);
@@ -289,8 +295,9 @@ impl ReplicaFetchers {
                 self.on_log_ends(cx, image, replicas, leader, &ends);
             }
             Some(Call::FetchSnapshot(leader)) => self.on_producers(cx, image, replicas, leader, outcome),
-            None => {}
+            Some(Call::ReportConflicts) | None => {}
         }
+        self.report_conflicts(cx, image);
     }
 
     /// One line per leader, for the state dump.

@@ -4,12 +4,13 @@
 //! The two requests go over one connection. Within a leader epoch both offsets only grow, and the leader rejects other epochs. So "below the start" and
 //! "above the end" stay true even if the log changes between the two responses.
 
+use super::conflicts::would_lose_committed;
 use super::{Call, Fetcher, ReplicaFetchers, timeout};
 use crate::broker::context::{Context, broker_peer};
 use crate::broker::io::Lane;
 use crate::broker::replica::{LogBound, ReplicaManager};
 use crate::collections::{SortedMap, SortedSet};
-use crate::controller::Image;
+use crate::controller::{Conflict, Image};
 use crate::id::{BrokerId, LeaderEpoch, Offset};
 use crate::partition::PartitionId;
 use crate::partition::follower::Astray;
@@ -95,6 +96,10 @@ impl ReplicaFetchers {
             let Some(follower) = replicas.follower(id).filter(|follower| (follower.leader, follower.epoch) == (Some(leader), epoch)) else {
                 continue;
             };
+            if would_lose_committed(cx, image, id, follower, *end) {
+                self.keep_committed(cx, replicas, id, *end, Conflict::Forked);
+                continue;
+            }
             match follower.astray(&(start..*end)) {
                 Astray::Begin(at) => {
                     probe!("a follower restarts at its leader's log start offset");

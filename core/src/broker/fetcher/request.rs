@@ -114,6 +114,7 @@ impl Fetcher {
         if std::mem::replace(&mut self.was_disk_full, is_disk_full) || is_disk_full {
             self.outdated.extend(self.partitions.keys());
         }
+        self.outdated.extend(replicas.reported_corrupt().filter(|id| self.partitions.contains_key(id)));
         self.outdated.retain(|id| {
             let Some((partition, follower)) = replicas.get(*id).and_then(|partition| Some((partition, partition.follower()?))) else {
                 return true;
@@ -130,7 +131,8 @@ impl Fetcher {
             let is_full = self.awaiting_space.contains(id);
             let checking = self.source_checks.get(id).and_then(SourceCheck::fetch_offset);
             let last_fetched_epoch = log.epochs().latest().filter(|_| checking.is_none()).unwrap_or(LeaderEpoch(-1));
-            let position = Position { offset: log.end(), checking, leader_epoch: follower.epoch, last_fetched_epoch, log_start, is_full };
+            let (offset, leader_epoch, is_corrupt) = (log.end(), follower.epoch, partition.damage.is_some());
+            let position = Position { offset, checking, leader_epoch, last_fetched_epoch, log_start, is_full, is_corrupt };
             if self.delayed.contains(id)
                 || self.detached.contains(id)
                 || self.out_of_range.contains(*id)
@@ -154,6 +156,7 @@ impl Fetcher {
                 last_fetched_epoch,
                 log_start_offset: log_start,
                 partition_max_bytes: if is_full { 0 } else { cx.config().replica_fetch_max_bytes.max(1) },
+                klamm_is_corrupt: is_corrupt,
                 ..Default::default()
             };
             changed.push((*id, partition));

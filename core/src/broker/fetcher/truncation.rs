@@ -1,12 +1,14 @@
 //! Decides how a follower gets rid of records that its leader does not have (KIP-101, KIP-279).
 
 use super::ReplicaFetchers;
+use super::conflicts::would_lose_committed;
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::Image;
-use crate::id::BrokerId;
+use crate::controller::{Conflict, Image};
+use crate::id::{BrokerId, Offset};
 use crate::log::Log;
 use crate::partition::PartitionId;
+use crate::partition::follower::Follower;
 use crate::wire::api::fetch::PartitionData;
 use crate::{mutant, probe};
 
@@ -29,6 +31,11 @@ impl ReplicaFetchers {
         let Some((partition, follower)) = replicas.get(id).and_then(|partition| Some((partition, partition.follower()?))) else { return };
         let (start, end) = (follower.log.start(), follower.log.end());
         let to = follower.log.epochs().end_of(data.diverging_epoch.epoch, end).1.min(data.diverging_epoch.end_offset);
+        if would_lose_committed(cx, image, id, follower, to.max(data.log_start_offset))
+            && let Some(conflict) = conflict_at(follower, data, to).or(self.conflicts.known_fork(id, to))
+        {
+            return self.keep_committed(cx, replicas, id, to, conflict);
+        }
         let is_electable = image.partition(id).is_some_and(|state| state.isr.contains(&cx.me()) || state.elr.contains(&cx.me()));
         // In a compacted log, truncation could remove records that replaced older ones here, or tombstones that the leader has already dropped
         // (docs/adr/0007). `compacted.rs` catches the second case if the high watermarks do not show it. Otherwise the log is kept, since a leader that
@@ -53,4 +60,14 @@ impl ReplicaFetchers {
         probe!("a log starts above everything that an unclean leader has");
         if mutant!(DivergedForEver) { self.delay_partition(cx, leader, id) } else { replicas.restart_at(cx, id, data.log_start_offset) }
     }
+}
+
+/// `None` if the logs may only seem to diverge at `to`: a compacted log counts a gap as part of the next epoch.
+fn conflict_at(follower: &Follower, data: &PartitionData, to: Offset) -> Option<Conflict> {
+    // The start of the leader's own epoch is exact.
+    let is_certain = data.klamm_epoch_start < follower.high() || !(data.klamm_has_gaps || follower.log.has_gaps());
+    if data.klamm_epoch_start == Offset::UNKNOWN || !is_certain {
+        return None;
+    }
+    Some(if data.klamm_epoch_start.max(data.high_watermark) <= to { Conflict::LeaderIsBehind } else { Conflict::Forked })
 }

@@ -8,8 +8,7 @@ use crate::broker::io::Lane;
 use crate::broker::metadata::MetadataManager;
 use crate::config::Endpoint;
 use crate::config::quorum::KRAFT_VERSIONS;
-use crate::controller::Image;
-use crate::controller::features;
+use crate::controller::{Image, NodeSettings, features};
 use crate::id::Uuid;
 use crate::probe;
 use crate::protocol::Request;
@@ -54,12 +53,14 @@ fn registration(cx: &Context, image: &Image) -> Option<Request> {
         min_supported_version: *min,
         max_supported_version: *max,
     };
+    // A combined node registers its settings as a broker, so that they end when it is unregistered.
+    let settings = if cx.quorum_config().roles.broker { Vec::new() } else { NodeSettings::of_file(&cx.config().fixed).features() };
     let request = ControllerRegistrationRequest {
         controller_id: cx.me(),
         incarnation_id: cx.status().incarnation(),
         zk_migration_ready: false,
         listeners: cx.config().controllers.iter().map(listener).collect(),
-        features: features::announced().map(feature).collect(),
+        features: features::announced().map(feature).chain(settings.iter().map(|name| feature(&(name, 0, 1)))).collect(),
     };
     Some(request.into())
 }

@@ -19,6 +19,8 @@ pub use crate::broker::config::EPOCH_FILE;
 pub(super) struct EpochFile {
     /// The epoch to present when registering.
     previous: Option<i64>,
+    /// A directory has no mark of a clean shutdown.
+    has_crashed: bool,
     /// The file was there at startup, and may name an epoch.
     was_found: bool,
     /// The last write, while it is in flight.
@@ -32,6 +34,7 @@ impl EpochFile {
     pub(super) fn new(cx: &Context, recovered: &RecoveredNode, files: &SmallFiles) -> Self {
         Self {
             previous: previous_epoch(cx, recovered, files),
+            has_crashed: !was_stopped_cleanly(cx, recovered),
             was_found: files.get(EPOCH_FILE).is_some_and(|bytes| !bytes.starts_with(NO_EPOCH.as_bytes())),
             write: None,
             is_new: false,
@@ -41,6 +44,10 @@ impl EpochFile {
 
     pub(super) fn previous(&self) -> Option<i64> {
         self.previous
+    }
+
+    pub(super) fn has_crashed(&self) -> bool {
+        self.has_crashed
     }
 
     /// The broker does not ask to be unfenced before the epoch is on disk. The next process could not prove to have kept what it is then assigned.
@@ -107,11 +114,14 @@ impl Lifecycle {
 /// page-cache mode all directories must have been shut down cleanly, with all logs intact.
 fn previous_epoch(cx: &Context, recovered: &RecoveredNode, files: &SmallFiles) -> Option<i64> {
     let epoch = String::from_utf8_lossy(files.get(EPOCH_FILE)?).trim().split_once(' ')?.0.parse().ok()?;
-    let is_clean = cx.config().data_dirs().all(|(id, _)| recovered.dirs.iter().any(|dir| dir.dir == id && dir.clean.is_some()));
     let was_synced = ran_with_fsync(files);
     let mut faults = recovered.dirs.iter().flat_map(|dir| &dir.logs).filter_map(|log| log.state.as_ref().err());
     let is_intact = faults.all(|fault| was_synced && matches!(fault, StoreFault::Damaged { .. }));
-    ((was_synced || is_clean) && is_intact).then_some(epoch)
+    ((was_synced || was_stopped_cleanly(cx, recovered)) && is_intact).then_some(epoch)
+}
+
+fn was_stopped_cleanly(cx: &Context, recovered: &RecoveredNode) -> bool {
+    cx.config().data_dirs().all(|(id, _)| recovered.dirs.iter().any(|dir| dir.dir == id && dir.clean.is_some()))
 }
 
 /// The content of [`EPOCH_FILE`].

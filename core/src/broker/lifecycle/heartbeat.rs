@@ -45,7 +45,8 @@ impl Lifecycle {
         self.timers.reset(cx, self.heartbeats.backoff, Timer::Heartbeat);
     }
 
-    pub(super) fn send_heartbeat(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &ReplicaManager) {
+    pub(super) fn send_heartbeat(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
+        self.hand_over_leaderships(cx, metadata.image(), replicas);
         self.heartbeats.is_due = self.calls.is_in_flight(&Call::RegisterBroker)
             || self.calls.is_in_flight(&Call::Heartbeat)
             || self.epoch_file.blocks_heartbeats();
@@ -66,10 +67,10 @@ impl Lifecycle {
             broker_epoch,
             current_metadata_offset: metadata.applied().plus(-1),
             want_fence: false,
-            want_shut_down: self.is_in_controlled_shutdown(),
+            want_shut_down: self.has_handed_over(),
             offline_log_dirs,
             cordoned_log_dirs: cordoned_dirs(cx, metadata.image()),
-            ..Default::default()
+            klamm_handovers: self.handovers.confirmations(cx, metadata.image(), replicas),
         };
         if !self.calls.send_to_controller(cx, Lane::Control, request, Call::Heartbeat) {
             self.heartbeat_soon(cx);
@@ -95,7 +96,11 @@ impl Lifecycle {
         if self.is_in_controlled_shutdown() && response.should_shut_down {
             return self.stop(cx, metadata, replicas, Halt::Stopped);
         }
-        if response.is_fenced || self.is_in_controlled_shutdown() {
+        if self.handovers.on_delivered() {
+            self.heartbeats.backoff = Duration::ZERO;
+        }
+        let awaits_followers = !self.handovers.is_empty() && !self.heartbeats.is_due;
+        if response.is_fenced || self.is_in_controlled_shutdown() || awaits_followers {
             return self.heartbeat_soon(cx);
         }
         self.heartbeats.backoff = Duration::ZERO;

@@ -50,6 +50,7 @@ impl Lifecycle {
                 last_epoch: last_epoch.unwrap_or(LeaderEpoch(-1)),
                 offset,
                 defect: repaired.or(partition.holds_damage().then_some(LogDefect::Corrupt)),
+                conflict: None,
             })
         };
         for reports in local.iter().filter_map(report).collect::<Vec<_>>().chunks(REPORTS_MAX) {

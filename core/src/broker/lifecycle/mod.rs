@@ -2,11 +2,12 @@
 //! (KIP-631), and shuts down.
 //!
 //! ```text
-//!   Loading ──► Joining ──► Running ──► controlled shutdown ──► Stopping ──► halt
+//!   Loading ──► Joining ──► Running ──► handover ──► controlled shutdown ──► Stopping ──► halt
 //! ```
 
 mod controller_registration;
 mod epoch_file;
+mod handovers;
 mod heartbeat;
 mod log_reports;
 mod registration;
@@ -16,12 +17,14 @@ pub use epoch_file::{EPOCH_FILE, encode_epoch, ran_with_fsync};
 
 use super::config::{RecoveredNode, SmallFiles, ms};
 use super::context::{CallOutcome, Calls, Context, Deadline, Phase, TimerKind, Timers};
+use super::io::Halt;
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
-use crate::controller::Image;
 use crate::controller::image::Registration;
+use crate::controller::{Change, Image};
 use crate::id::CallId;
-use crate::probe;
+use crate::security::MISSING_AUTHORIZER;
+use crate::{mutant, probe};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -68,6 +71,7 @@ pub(crate) struct Lifecycle {
     epoch_file: epoch_file::EpochFile,
     registration: registration::RegistrationState,
     heartbeats: heartbeat::Heartbeats,
+    handovers: handovers::RequestedHandovers,
     shutdown: shutdown::Shutdown,
     /// A metadata change has brought the next report of log ends forward.
     is_report_due: bool,
@@ -82,6 +86,7 @@ impl Lifecycle {
             epoch_file: epoch_file::EpochFile::new(cx, recovered, files),
             registration: registration::RegistrationState::default(),
             heartbeats: heartbeat::Heartbeats::default(),
+            handovers: handovers::RequestedHandovers::default(),
             shutdown: shutdown::Shutdown::default(),
             is_report_due: false,
             calls: Calls::default(),
@@ -107,6 +112,7 @@ impl Lifecycle {
     pub(crate) fn on_metadata_changed(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
         self.serve_if_unfenced(cx, metadata, replicas);
         self.log_fencing(cx, metadata.image());
+        self.hand_over_leaderships(cx, metadata.image(), replicas);
         self.hurry_if_last(cx, metadata.image());
         self.report_log_ends_soon(cx, metadata.image());
         // A controlled shutdown completes when all other brokers have reported its last leader change. They need not wait for their next heartbeat.
@@ -116,8 +122,33 @@ impl Lifecycle {
         }
     }
 
+    pub(crate) fn note_handover_requests(&mut self, cx: &Context, image: &Image, changes: &[Change]) {
+        if self.handovers.on_metadata_changed(cx, image, changes) {
+            self.heartbeat_now(cx);
+        }
+    }
+
+    /// Stops a node without an authorizer once it knows that the cluster has ACLs. Returns whether it did.
+    pub(crate) fn stop_without_authorizer(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+    ) -> bool {
+        let is_current = || metadata.is_caught_up(cx) || own_registration(cx, metadata.image()).is_some();
+        let must_stop = lacks_authorizer(cx, metadata.image()) && cx.phase() != Phase::Stopping && is_current();
+        if must_stop {
+            probe!("a node without an authorizer finds ACLs");
+            self.stop(cx, metadata, replicas, Halt::Misconfigured { why: MISSING_AUTHORIZER.to_owned() });
+        }
+        must_stop
+    }
+
     fn serve_if_unfenced(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
         if cx.phase() != Phase::Joining || own_registration(cx, metadata.image()).is_none_or(|registration| registration.is_fenced) {
+            return;
+        }
+        if lacks_authorizer(cx, metadata.image()) {
             return;
         }
         cx.status_mut().set_phase(Phase::Running);
@@ -171,6 +202,10 @@ impl Lifecycle {
             Some(Call::ReportLogEnds) | None => {}
         }
     }
+}
+
+fn lacks_authorizer(cx: &Context, image: &Image) -> bool {
+    !cx.authorizer().is_configured() && image.has_acls() && !mutant!(OwnAuthorizerApplies)
 }
 
 /// This broker's current registration, once it is in the committed metadata.

@@ -8,8 +8,8 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use crate::collections::SortedSet;
 use crate::config::Endpoint;
-use crate::controller::bucket_feature;
-use crate::controller::features::{self, ISR_CONFIRMATION, LOG_END_REPORTS, PRODUCER_SNAPSHOTS, SHARE_GROUPS, STREAMS_GROUPS};
+use crate::controller::features::{self, HANDOVER, ISR_CONFIRMATION, LOG_END_REPORTS, PRODUCER_SNAPSHOTS, SHARE_GROUPS, STREAMS_GROUPS};
+use crate::controller::{NodeSettings, bucket_feature};
 use crate::error::ErrorCode;
 use crate::id::Uuid;
 use crate::protocol::Response;
@@ -40,19 +40,22 @@ impl Lifecycle {
             min_supported_version: *min,
             max_supported_version: *max,
         };
+        let settings = NodeSettings::of_file(&config.fixed).features();
         BrokerRegistrationRequest {
             broker_id: config.id,
             cluster_id: config.cluster.clone(),
             incarnation_id: cx.status().incarnation(),
             listeners: config.advertised().map(listener).collect(),
             features: features::announced()
-                .chain([&ISR_CONFIRMATION, &LOG_END_REPORTS, &PRODUCER_SNAPSHOTS, &SHARE_GROUPS, &STREAMS_GROUPS])
+                .chain([&HANDOVER, &ISR_CONFIRMATION, &LOG_END_REPORTS, &PRODUCER_SNAPSHOTS, &SHARE_GROUPS, &STREAMS_GROUPS])
                 .map(feature)
                 .chain(cx.bucket_url().map(|url| feature(&(&bucket_feature(url), 0, 1))))
+                .chain(settings.iter().map(|name| feature(&(name, 0, 1))))
                 .collect(),
             rack: config.rack.clone(),
             log_dirs: config.data_dirs().map(|(_, dir)| dir.id).filter(|dir| *dir != Uuid::ZERO && !offline_dirs.contains(dir)).collect(),
             previous_broker_epoch: self.epoch_file.previous().unwrap_or(-1),
+            klamm_has_crashed: self.epoch_file.has_crashed(),
             ..Default::default()
         }
     }
@@ -136,9 +139,11 @@ impl Lifecycle {
                 let who = cx.controller().map_or_else(String::new, |(id, at)| format!(", node {id} at {}:{}", at.host, at.port));
                 format!("cannot reach the active controller{who}: {how}")
             }
-            Failure::NoController => "no active controller was found: a majority of the voters must be running and reachable at \
-                                      controller.quorum.bootstrap.servers (or controller.quorum.voters)"
-                .to_owned(),
+            Failure::NoController => {
+                "no active controller was found: a majority of the voters, or all of them in a new cluster, must be running and \
+                                      reachable at controller.quorum.bootstrap.servers (or controller.quorum.voters)"
+                    .to_owned()
+            }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Shutdown. A broker first has the controller move its leaderships away (KIP-841), then finishes its writes, then halts.
+//! Shutdown. A broker first waits until its followers have all acknowledged records (docs/adr/0031). It then has the controller move its leaderships
+//! away (KIP-841), finishes its writes, and halts.
 
 use super::{Lifecycle, Timer};
 use crate::broker::context::{Context, Phase};
@@ -6,11 +7,15 @@ use crate::broker::io::Halt;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use crate::controller::Image;
+use crate::partition::PartitionId;
+use crate::partition::leader::Leader;
 use crate::time::Instant;
 use crate::{mutant, probe};
 use std::time::Duration;
 
-/// How long a controlled shutdown waits for the controller.
+/// How long a controlled shutdown waits for followers. With the default `broker.session.timeout.ms`, one that hangs is fenced by then.
+const HANDOVER_MAX: Duration = Duration::from_secs(10);
+/// How long it then waits for the controller.
 const CONTROLLED_SHUTDOWN_MAX: Duration = Duration::from_secs(10);
 /// The same for the last active broker. No other broker can take its leaderships, and the quorum may already have stopped.
 const LAST_BROKER_MAX: Duration = Duration::from_millis(500);
@@ -21,9 +26,10 @@ const STALLED_DIR_MAX: Duration = Duration::from_secs(10);
 pub(super) enum Shutdown {
     #[default]
     NotRequested,
-    /// The broker waits for the controller's permission.
+    /// Its leaders hand over until `until`.
     Controlled {
-        is_last: bool,
+        awaits: Awaited,
+        until: Instant,
     },
     /// `Phase::Stopping`: the broker waits for the store.
     Draining {
@@ -34,9 +40,22 @@ pub(super) enum Shutdown {
     Halted,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Awaited {
+    Followers,
+    Controller,
+    /// The controller, by the last active broker.
+    ControllerBriefly,
+}
+
 impl Lifecycle {
     pub(crate) fn is_in_controlled_shutdown(&self) -> bool {
         matches!(self.shutdown, Shutdown::Controlled { .. })
+    }
+
+    /// Whether the broker asks the controller for permission to shut down.
+    pub(super) fn has_handed_over(&self) -> bool {
+        matches!(self.shutdown, Shutdown::Controlled { awaits: Awaited::Controller | Awaited::ControllerBriefly, .. })
     }
 
     /// Handles `Input::Stop`.
@@ -48,34 +67,61 @@ impl Lifecycle {
         if !can_hand_over || cx.phase() != Phase::Running || cx.status().broker_epoch().is_none() {
             return self.stop(cx, metadata, replicas, Halt::Stopped);
         }
-        self.shutdown = Shutdown::Controlled { is_last: false };
-        self.timers.set(cx, CONTROLLED_SHUTDOWN_MAX, Timer::ShutdownTimeout);
+        self.shutdown = Shutdown::Controlled { awaits: Awaited::Followers, until: cx.now().after(HANDOVER_MAX + CONTROLLED_SHUTDOWN_MAX) };
+        self.timers.set(cx, HANDOVER_MAX, Timer::ShutdownTimeout);
+        self.hand_over_leaderships(cx, metadata.image(), replicas);
         self.hurry_if_last(cx, metadata.image());
         self.heartbeat_now(cx);
     }
 
+    /// During a controlled shutdown, begins the handover of every leader, and goes on once all can be replaced.
+    pub(super) fn hand_over_leaderships(&mut self, cx: &Context, image: &Image, replicas: &mut ReplicaManager) {
+        let Shutdown::Controlled { awaits, until } = self.shutdown else { return };
+        let led: Vec<PartitionId> = leaders(replicas).map(|(id, _)| id).collect();
+        for id in led.into_iter().filter(|_| !mutant!(ShutdownWithoutHandover)) {
+            replicas.hand_over(cx, image, id, until);
+        }
+        if awaits == Awaited::Followers && (mutant!(ShutdownWithoutHandover) || leaders(replicas).all(|(_, it)| it.is_replaceable())) {
+            self.await_controller(cx, Awaited::Controller, CONTROLLED_SHUTDOWN_MAX);
+        }
+    }
+
+    fn await_controller(&mut self, cx: &Context, next: Awaited, timeout: Duration) {
+        if let Shutdown::Controlled { awaits, .. } = &mut self.shutdown {
+            *awaits = next;
+            self.timers.reset(cx, timeout, Timer::ShutdownTimeout);
+        }
+    }
+
     pub(super) fn hurry_if_last(&mut self, cx: &Context, image: &Image) {
-        if matches!(self.shutdown, Shutdown::Controlled { is_last: false })
+        if matches!(self.shutdown, Shutdown::Controlled { awaits: Awaited::Followers | Awaited::Controller, .. })
             && image.brokers().iter().all(|(id, broker)| *id == cx.me() || !broker.is_active())
         {
-            self.shutdown = Shutdown::Controlled { is_last: true };
-            self.timers.reset(cx, LAST_BROKER_MAX, Timer::ShutdownTimeout);
+            self.await_controller(cx, Awaited::ControllerBriefly, LAST_BROKER_MAX);
         }
     }
 
     pub(super) fn on_shutdown_timeout(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
-        if !self.is_in_controlled_shutdown() {
-            return;
+        let Shutdown::Controlled { awaits, .. } = self.shutdown else { return };
+        match awaits {
+            Awaited::Followers => {
+                let behind = leaders(replicas).filter(|(_, leader)| !leader.is_replaceable()).count();
+                cx.warn(format!(
+                    "followers of {behind} partitions have not caught up within {} s; continuing the controlled shutdown. Records that were \
+                     acknowledged with acks=1 are lost if such a follower is elected",
+                    HANDOVER_MAX.as_secs()
+                ));
+                self.await_controller(cx, Awaited::Controller, CONTROLLED_SHUTDOWN_MAX);
+                return self.heartbeat_now(cx);
+            }
+            Awaited::Controller => cx.warn(format!(
+                "controlled shutdown timed out after {} s; shutting down anyway. The {} partitions that this broker leads are unavailable until it \
+                 is fenced or restarted",
+                CONTROLLED_SHUTDOWN_MAX.as_secs(),
+                leaders(replicas).count()
+            )),
+            Awaited::ControllerBriefly => {}
         }
-        if matches!(self.shutdown, Shutdown::Controlled { is_last: true }) {
-            return self.stop(cx, metadata, replicas, Halt::Stopped);
-        }
-        let led = replicas.table().values().filter(|partition| partition.leader().is_some_and(|leader| leader.isr().is_some())).count();
-        cx.warn(format!(
-            "controlled shutdown timed out after {} s; shutting down anyway. The {led} partitions that this broker leads are unavailable until it \
-             is fenced or restarted",
-            CONTROLLED_SHUTDOWN_MAX.as_secs()
-        ));
         self.stop(cx, metadata, replicas, Halt::Stopped);
     }
 
@@ -123,4 +169,9 @@ impl Lifecycle {
         }
         self.shutdown = Shutdown::Halted;
     }
+}
+
+/// The local leaders, without that of the metadata log.
+fn leaders(replicas: &ReplicaManager) -> impl Iterator<Item = (PartitionId, &Leader)> {
+    replicas.table().values().filter_map(|partition| Some((partition.id, partition.leader().filter(|leader| leader.isr().is_some())?)))
 }

@@ -119,8 +119,10 @@ impl Cleaner {
         let Some((partition, log)) = replicas.get(id).zip(replicas.log(id)) else { return };
         let (life, peers_cleaned) = (partition.life, self.peers.cleaned(cx, image, id));
         let keeps_tombstones = replicas.must_keep_tombstones(cx, image, id, dirt.until);
-        let terms =
-            Box::new(log.terms(&partition.config, cx.wall(), cx.property(image, "log.cleaner.dedupe.buffer.size"), keeps_tombstones));
+        let key_bytes = cx.property(image, "log.cleaner.dedupe.buffer.size");
+        let mut terms = Box::new(log.terms(&partition.config, cx.time().earliest(), key_bytes, keeps_tombstones));
+        // A new delete horizon counts from the latest time that it can be.
+        terms.delete_retention_ms = terms.delete_retention_ms.saturating_add(cx.time().uncertainty_ms());
         probe!("a log is cleaned");
         let ticket = cx.store(StoreOp::Clean { log: log.id(), dirty: dirt.from, until: dirt.until, terms, peers_cleaned });
         self.state = State::Running { ticket, id, life, dirty: dirt.from };
@@ -169,7 +171,7 @@ fn dirt_if_due(cx: &Context, partition: &Partition) -> Option<Dirt> {
     let log = partition.open_log()?;
     let stable = if mutant!(CleanPastLso) { partition.high() } else { log.compactable(partition.high()) };
     let limit = if mutant!(CleanPastHigh) { log.end() } else { stable };
-    log.dirt(limit, &partition.config, cx.wall()).filter(|dirt| dirt.is_due(&partition.config))
+    log.dirt(limit, &partition.config, cx.time().earliest()).filter(|dirt| dirt.is_due(&partition.config))
 }
 
 /// The compacted copy takes `needed` bytes until it is swapped in, and must not reach into the reserve.

@@ -19,11 +19,12 @@ pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager) {
 
 fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId) {
     let Some(partition) = replicas.get(id).filter(|partition| partition.config.cleanup.delete) else { return };
-    let (config, high, wall) = (partition.config.clone(), partition.leader().map(Leader::high), cx.wall());
+    let (config, high) = (partition.config.clone(), partition.leader().map(Leader::high));
+    let (wall, latest) = (cx.time().for_retention(config.retention_ms), cx.wall());
     // The `tiering` component applies the retention of a tiered partition.
     let high = high.filter(|_| replicas.tiered_topic(id).is_none());
     let new_start = replicas.update_log(cx, id, |log, ops| {
-        log.date_segments(wall);
+        log.date_segments(latest);
         let high = high?;
         // Any larger `retention.bytes` keeps the newest segment.
         let retains_nothing = config.retention_bytes == Some(0) && log.segments().active().bytes > 0;
@@ -49,5 +50,5 @@ fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: Partit
 pub(super) fn expire_producers(cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
     let expiration_ms: i64 = cx.property(image, "producer.id.expiration.ms");
     let expiration_ms = if mutant!(ProducerExpiryEarly) { expiration_ms / 2 } else { expiration_ms };
-    replicas.expire_producers(cx, Timestamp(cx.wall().0.saturating_sub(expiration_ms.max(0))));
+    replicas.expire_producers(cx, Timestamp(cx.time().earliest().0.saturating_sub(expiration_ms.max(0))));
 }

@@ -31,7 +31,6 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The progress of the scrubber, which reads all logs of a node to find corruption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ScrubGauges {
     /// The bytes that this process has verified.
     pub bytes: u64,

@@ -74,6 +74,7 @@ impl MetadataManager {
             partition_max_bytes: config.fetch_max_bytes.max(1),
             replica_directory_id: config.directory,
             high_watermark: follower.high(),
+            ..Default::default()
         };
         FetchRequest {
             cluster_id: Some(cx.config().cluster.clone()),
@@ -83,6 +84,7 @@ impl MetadataManager {
             max_bytes: config.fetch_max_bytes,
             session_epoch: -1,
             topics: vec![FetchTopic { topic_id: METADATA.topic, partitions: vec![partition], ..Default::default() }],
+            klamm_clock: self.clock_report(cx),
             ..Default::default()
         }
     }
@@ -114,17 +116,22 @@ impl MetadataManager {
             return;
         }
         let Some(epoch) = self.accept_response(cx, replicas) else { return self.on_fetch_failed(cx, replicas) };
-        if data.diverging_epoch.epoch.0 >= 0 {
-            let Some(log) = replicas.follower(METADATA).map(|follower| &follower.log) else { return };
-            if data.diverging_epoch.end_offset < log.start() && self.image().was_repaired() {
+        if let Some((_, leader)) = self.fetch.last_request {
+            self.on_leader_clock(cx, leader, &response.klamm_clock);
+        }
+        let Some(log) = replicas.follower(METADATA).map(|follower| &follower.log) else { return };
+        if data.snapshot_id.epoch.0 >= 0 {
+            if !self.halt_if_committed(cx, replicas, data.snapshot_id.end_offset) {
+                self.begin_snapshot(cx, replicas, epoch, SnapshotId { end: data.snapshot_id.end_offset, epoch: data.snapshot_id.epoch });
+            }
+        } else if let Some(to) = self.divergence(log, data) {
+            if to < log.start() && self.image().was_repaired() {
                 return cx.halt_on_metadata(format!("the metadata log was repaired both here and on another controller. {CHOOSE_COPY}"));
             }
-            let (_, epoch_end) = log.epochs().end_of(data.diverging_epoch.epoch, log.end());
-            let to = epoch_end.min(data.diverging_epoch.end_offset).clamp(log.start(), log.end());
-            assert!(to >= self.applied(), "committed metadata would be truncated at offset {to}");
-            replicas.truncate(cx, METADATA, to);
-        } else if data.snapshot_id.epoch.0 >= 0 {
-            self.begin_snapshot(cx, replicas, epoch, SnapshotId { end: data.snapshot_id.end_offset, epoch: data.snapshot_id.epoch });
+            let to_keep = to.clamp(log.start(), log.end());
+            if !self.halt_if_committed(cx, replicas, to) {
+                replicas.truncate(cx, METADATA, to_keep);
+            }
         } else {
             self.append_fetched(cx, replicas, epoch, data.high_watermark, batches);
         }
@@ -200,6 +207,7 @@ impl MetadataManager {
         };
         if self.applied() >= leader_high && replicas.log(METADATA).is_some_and(has_applied_epoch) {
             self.has_caught_up = true;
+            self.with_quorum(cx, replicas, |quorum, _, _| quorum.trust_log());
             if !self.fetch.is_slow {
                 replicas.note_metadata_confirmed(cx);
             }

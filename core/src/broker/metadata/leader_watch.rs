@@ -41,7 +41,8 @@ impl LeaderWatch {
         if cx.phase() != Phase::Stopping && !std::mem::replace(&mut self.is_missing, true) {
             let seconds = SILENCE.as_secs();
             cx.warn(format!(
-                "no active controller for {seconds} s: metadata cannot change until a majority of the voters is running and reachable"
+                "no active controller for {seconds} s: metadata cannot change until a majority of the voters is running and reachable. \
+                 Voters with empty logs, as in a new cluster, count only if all voters are running"
             ));
         }
         cx.now().after(SILENCE)

@@ -141,6 +141,8 @@ impl MetadataManager {
         if let Some((epoch, end)) = self.recovery.floor() {
             quorum.set_floor(epoch, end);
         }
+        quorum.distrust_log();
+        self.history.on_loaded(self.tail(replicas).end);
         let mut changes = std::mem::take(&mut self.startup.log_voters);
         let newest = changes.pop();
         changes.into_iter().for_each(|(at, voters)| quorum.voters_found(at, voters));

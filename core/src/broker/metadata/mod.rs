@@ -3,13 +3,17 @@
 //! `crate::quorum` decides who leads the log and what is committed, and `crate::controller` what the records mean. This component connects the two
 //! with the log on disk. It applies committed changes to the `ReplicaManager`, and reports them upwards as [`MetadataEvent`]s.
 
+mod clocks;
+mod cluster_size;
 mod config_warnings;
 mod fetch;
+mod history;
 pub(crate) mod internal_topics;
 mod leader_watch;
 mod load;
 mod raft;
 mod recovery;
+mod settings;
 mod snapshot_receiver;
 mod snapshot_server;
 mod snapshots;
@@ -114,12 +118,15 @@ pub(crate) struct MetadataManager {
     /// Whether the image has had everything that was committed at some time after this process started.
     has_caught_up: bool,
     startup: load::Startup,
+    clocks: clocks::Clocks,
     fetch: fetch::FetchState,
+    history: history::History,
     snapshots: snapshots::Snapshots,
     receiver: Option<snapshot_receiver::SnapshotReceiver>,
     recovery: recovery::Recovery,
     leader_watch: leader_watch::LeaderWatch,
     config_warnings: config_warnings::ConfigWarnings,
+    settings: settings::ClusterSettings,
     operations: Operations<Operation>,
     calls: Calls<Call>,
     timers: Timers<Timer>,
@@ -134,12 +141,15 @@ impl MetadataManager {
             quorum: None,
             has_caught_up: false,
             startup: load::Startup::new(files),
+            clocks: clocks::Clocks::default(),
             fetch: fetch::FetchState::default(),
+            history: history::History::new(files),
             snapshots: snapshots::Snapshots::recover(cx, files),
             receiver: None,
             recovery: recovery::Recovery::new(files),
             leader_watch: leader_watch::LeaderWatch::default(),
             config_warnings: config_warnings::ConfigWarnings::default(),
+            settings: settings::ClusterSettings::default(),
             operations: Operations::default(),
             calls: Calls::default(),
             timers: Timers::default(),
@@ -202,7 +212,7 @@ impl MetadataManager {
     /// Appends records as the active controller. The id comes back in `MetadataEvent::Committed`, even without records: then once all earlier ones are
     /// committed.
     pub(crate) fn propose(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, records: Vec<impl Into<Entry>>) -> CommitId {
-        let (id, batch) = self.images.propose_entries(records.into_iter().map(Into::into).collect(), cx.wall());
+        let (id, batch) = self.images.propose_entries(records.into_iter().map(Into::into).collect(), cx.time().trusted());
         if let Some(batch) = batch {
             let Some(appended) = self.append(cx, replicas, &batch) else { return id };
             assert_eq!(appended.next, self.end(), "the metadata log and the controller disagree about the end offset");
@@ -230,10 +240,13 @@ impl MetadataManager {
             return;
         }
         let brokers = self.image().brokers().len();
-        let Committed { changes, done, bytes } = match self.images.commit(high) {
+        let Committed { mut changes, done, bytes } = match self.images.commit(high) {
             Ok(committed) => committed,
             Err(why) => return cx.halt_on_metadata(why),
         };
+        if bytes > 0 || !changes.is_empty() {
+            self.settings.refresh(cx, self.images.image(), self.quorum.as_ref().map(Quorum::voters), &mut changes);
+        }
         self.config_warnings.check(cx, self.images.image(), &changes);
         if self.is_active() && self.image().brokers().len() > brokers {
             internal_topics::warn(cx, self.image());

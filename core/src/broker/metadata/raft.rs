@@ -25,7 +25,7 @@ impl MetadataManager {
         }
         let tail = self.tail(replicas);
         if let Some(quorum) = &mut self.quorum {
-            input(quorum, cx.clock(), tail);
+            input(quorum, cx.own_clock(), tail);
             cx.set_controller(quorum.leader());
         }
     }
@@ -181,15 +181,17 @@ impl MetadataManager {
     }
 
     fn append_control(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, records: &[ControlRecord]) {
-        let batch = ControlRecord::batch(records, Offset::ZERO, LeaderEpoch(-1), cx.wall());
+        let batch = ControlRecord::batch(records, Offset::ZERO, LeaderEpoch(-1), cx.time().trusted());
         if let Some(appended) = self.append(cx, replicas, &batch) {
-            self.read_control_records(cx, replicas, batch.stamp(appended.base, LeaderEpoch(-1)).header(), records);
+            let epoch = self.tail(replicas).epoch;
+            self.read_control_records(cx, replicas, batch.stamp(appended.base, epoch).header(), records);
         }
     }
 
     /// Reads a batch that is now in the log, committed or not.
     pub(super) fn read_batch(&mut self, cx: &mut Context, replicas: &ReplicaManager, batch: &Batch) -> Result<(), String> {
         let header = batch.header();
+        self.read_time(cx, batch);
         if !header.is_control() {
             return self.images.take_in(batch);
         }
@@ -203,6 +205,9 @@ impl MetadataManager {
     fn read_control_records(&mut self, cx: &mut Context, replicas: &ReplicaManager, header: &BatchHeader, records: &[ControlRecord]) {
         self.images.pass(header);
         for record in records {
+            if matches!(record, ControlRecord::LeaderChange(_)) {
+                self.history.on_leader_change(header);
+            }
             let ControlRecord::KRaftVoters(record) = record else { continue };
             let Some(voters) = Voters::from_record(record, cx.controller_listener()) else { continue };
             if self.quorum.is_none() {

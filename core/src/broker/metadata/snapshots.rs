@@ -150,6 +150,7 @@ impl MetadataManager {
         let (id, contents) = self.snapshots.to_restore.take()?;
         let Contents { time, quorum, image } = *contents;
         if id.end > Offset::ZERO {
+            cx.time_mut().on_metadata(time, false);
             self.events.push_back(MetadataEvent::ProposalsLost(self.images.restore(image, id.end, time)));
             replicas.follow_high_watermark(METADATA, id.end);
         }
@@ -252,7 +253,7 @@ impl MetadataManager {
         let (config, mut files) = (cx.quorum_config(), self.snapshots.files.iter());
         let ((_, oldest), (next, next_file), partition) = (files.next()?, files.next()?, replicas.get(METADATA)?);
         let bytes = partition.open_log()?.segments().bytes() + self.snapshots.files.values().map(|file| file.bytes).sum::<u64>();
-        let is_too_old = config.log.retention_ms.is_some_and(|limit| cx.wall().0.saturating_sub(oldest.time.0) > limit);
+        let is_too_old = config.log.retention_ms.is_some_and(|limit| cx.time().earliest().0.saturating_sub(oldest.time.0) > limit);
         let is_too_large = config.log.retention_bytes.is_some_and(|limit| bytes > limit);
         let is_leased = oldest.last_fetched.is_some_and(|at| cx.now().since(at) < LEASE);
         // A follower can be this far behind. It would have to fetch a snapshot for the sake of a few records, perhaps while commits depend on it.

@@ -191,7 +191,8 @@ impl QuorumGauges {
 impl ReplicaGauges {
     fn of(cx: &Context, image: &Image, partition: &Partition) -> Self {
         let log = partition.open_log();
-        let dirty_bytes = |log: &Log| log.dirt(partition.high(), &partition.config, cx.wall()).map_or(0, |dirt| dirt.dirty_bytes);
+        let dirty_bytes =
+            |log: &Log| log.dirt(partition.high(), &partition.config, cx.time().earliest()).map_or(0, |dirt| dirt.dirty_bytes);
         Self {
             topic: partition.topic.clone(),
             partition: partition.id.index,

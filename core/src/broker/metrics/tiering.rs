@@ -6,7 +6,6 @@ use crate::log::Log;
 
 /// The tiered partitions that one broker leads, and its requests to the bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TieringGauges {
     /// The partitions.
     pub partitions: usize,

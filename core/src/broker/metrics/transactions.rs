@@ -8,7 +8,6 @@ use std::time::Duration;
 
 /// The transactions that one broker coordinates, or has records of.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TransactionGauges {
     /// The transactional ids that it coordinates.
     pub ids: usize,

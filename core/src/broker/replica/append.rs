@@ -69,13 +69,16 @@ impl ReplicaManager {
     /// arranges nothing, if it already is.
     pub(crate) fn await_acks(&mut self, id: PartitionId, next: Offset, is_acks_all: bool, wait: ProduceWait) -> bool {
         let leader = self.table.leader_mut(id).expect("the leader has just appended");
+        if !is_acks_all {
+            leader.acks_one_end = leader.acks_one_end.max(next);
+        }
         let (reached, waits) = if is_acks_all && !mutant!(AckBeforeHw) {
             (leader.acknowledged(), &mut leader.until_high)
-        } else if leader.commits_alone(next) && !mutant!(AckBeforeReadable) && !mutant!(AckBeforeHw) {
+        } else if leader.commits_alone(next) && !leader.has_candidates() && !mutant!(AckBeforeReadable) && !mutant!(AckBeforeHw) {
             // As in Kafka, the records are then readable as soon as they are acknowledged.
             (leader.log.durable(), &mut leader.until_durable)
         } else {
-            (leader.log.written(), &mut leader.until_written)
+            (leader.acknowledged_by_one(), &mut leader.until_written)
         };
         if next > reached {
             waits.park(next, wait);
@@ -172,7 +175,7 @@ impl ReplicaManager {
         let is_coordinator_log_written = log.written() == log.end() && partition.owner == Owner::Groups && partition.leader().is_some();
         match &mut partition.role {
             Role::Leader(leader) => {
-                self.events.extend(leader.until_written.release(end).into_iter().map(acknowledged));
+                self.events.extend(leader.until_written.release(leader.acknowledged_by_one()).into_iter().map(acknowledged));
                 if !mutant!(FollowersSleep) {
                     self.events.extend(leader.replica_fetches.iter().copied().map(ReplicaEvent::FetchWoken));
                 }
@@ -216,6 +219,9 @@ impl ReplicaManager {
         let advanced = leader.advance();
         if !leader.until_durable.is_empty() {
             self.events.extend(leader.until_durable.release(leader.log.durable()).into_iter().map(acknowledged));
+        }
+        if !leader.until_written.is_empty() {
+            self.events.extend(leader.until_written.release(leader.acknowledged_by_one()).into_iter().map(acknowledged));
         }
         self.events.extend(leader.until_high.release(leader.acknowledged()).into_iter().map(acknowledged));
         let Some(advanced) = advanced else { return };

@@ -90,7 +90,10 @@ impl ReplicaManager {
             }
             Role::Follower(_) if self.is_repair_superseded(cx, image, id) => Some(directory::LOST),
             Role::Opening | Role::Offline { loss: Loss::Room | Loss::Given, .. } => None,
-            Role::Offline { loss: Loss::Log, .. } => is_dispensable.then_some(directory::LOST),
+            Role::Offline { loss: Loss::Log, .. } => {
+                let has_nothing_to_keep = self.has_no_log(cx, partition) && state.has_only_former_members(me);
+                (is_dispensable || has_nothing_to_keep).then_some(directory::LOST)
+            }
             // The replica has no usable log, but no failed directory tells the controller so, and it could be elected. It is never reported to be in
             // a missing directory on a guess: if it is not there, the empty log created later would count as complete.
             Role::Offline { loss: Loss::Directory, .. }
@@ -148,6 +151,11 @@ impl ReplicaManager {
     pub(crate) fn corrupt_replicas(&mut self) -> Vec<PartitionId> {
         self.assignments.corrupt.retain(|id, _| self.table.get(id).is_some_and(|partition| partition.damage.is_some()));
         self.assignments.corrupt.keys().copied().collect()
+    }
+
+    /// Like `corrupt_replicas`, but it may include some that have been replaced since.
+    pub(crate) fn reported_corrupt(&self) -> impl Iterator<Item = PartitionId> {
+        self.assignments.corrupt.keys().copied()
     }
 
     pub(super) fn is_corrupt(&self, id: PartitionId) -> bool {

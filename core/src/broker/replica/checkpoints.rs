@@ -1,7 +1,7 @@
 //! Collects the replicas' offsets for the checkpoint files.
 //!
-//! High watermarks are written every `replica.high.watermark.checkpoint.interval.ms`, and at once after a truncation below one. The metadata log has no
-//! entry, because the quorum says what is committed. Log start offsets are written when one moves.
+//! High watermarks are written every `replica.high.watermark.checkpoint.interval.ms`, and at once after a truncation below one. That of the metadata log
+//! is read only by `metadata/history.rs`. Log start offsets are written when one moves.
 
 use super::events::ReplicaEvent;
 use super::log_state::LogState;
@@ -78,7 +78,11 @@ impl ReplicaManager {
     pub(super) fn write_checkpoint(&mut self, cx: &mut Context, dir: DirId, file: CheckpointFile) {
         let here = self.table.values().filter(|partition| partition.dir == dir);
         let offsets = match file {
-            CheckpointFile::HighWatermarks => here.filter(|p| p.id != METADATA).map(|p| (p.folder(), p.high())).collect(),
+            CheckpointFile::HighWatermarks => {
+                // Until a leader has said what is committed, the metadata log keeps its old entry.
+                let is_known = |p: &&Partition| p.id != METADATA || p.open_log().is_some_and(|log| p.high() > log.start());
+                here.filter(is_known).map(|p| (p.folder(), p.high())).collect()
+            }
             CheckpointFile::LogStarts => {
                 let future = self.moves.complete_logs(dir).filter_map(|(_, log)| Some((log.name().to_owned(), start_to_checkpoint(log)?)));
                 here.filter_map(|partition| self.start_entry(partition)).chain(future).collect()

@@ -53,6 +53,13 @@ impl ReplicaManager {
         }
     }
 
+    /// A corrupt follower stays in the ISR while `min.insync.replicas` needs it, but consumers must not be redirected to it.
+    pub(crate) fn on_follower_corrupt(&mut self, id: PartitionId, follower: BrokerId) {
+        if let Some(isr) = self.table.isr_mut(id) {
+            isr.mark_corrupt(follower);
+        }
+    }
+
     /// Stops expecting `on_follower_fetch` for an ISR member that has the whole committed log. It counts as caught up until `until`, when its fetches
     /// must be recorded again. Returns `false`, and changes nothing, if the leader still needs to see them.
     pub(crate) fn suspend_follower_tracking(&mut self, id: PartitionId, follower: BrokerId, until: Instant) -> bool {
@@ -79,8 +86,10 @@ impl ReplicaManager {
         let is_behind = |replica| isr.is_silent(replica, cx.now(), max_lag(cx)) || lags(replica);
         let may_join = |replica, epoch| is_eligible(image, replica, epoch) && !is_lost(replica) && !is_behind(replica);
         let Some(expanded) = isr.joined(required, may_join) else { return };
-        probe!("a follower is ready to join the ISR");
-        self.propose_isr(id, expanded);
+        if self.prepare_expansion(cx, image, id, &expanded) {
+            probe!("a follower is ready to join the ISR");
+            self.propose_isr(id, expanded);
+        }
     }
 
     /// Whether a leader waits before it proposes a larger ISR again. An ISR below its minimum never does.

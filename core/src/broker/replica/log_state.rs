@@ -105,7 +105,8 @@ impl ReplicaManager {
     /// Adds a replica in the state `Opening`.
     pub(super) fn add_replica(&mut self, spec: &ReplicaSpec, dir: DirId, log: LogId) {
         let ReplicaSpec { id, topic, config } = spec.clone();
-        let (owner, high) = (Owner::of(&topic), self.storage.claim_high_watermark(dir, &spec.folder()));
+        let owner = Owner::of(&topic);
+        let high = if id == METADATA { Offset::ZERO } else { self.storage.claim_high_watermark(dir, &spec.folder()) };
         let role = Role::Opening;
         self.table.insert(Partition {
             id,
@@ -173,7 +174,10 @@ impl ReplicaManager {
         probe!("a follower truncates its log");
         let Some(partition) = self.get(id).filter(|partition| partition.open_log().is_some()) else { return };
         log_truncation(cx, partition, to);
-        self.suspend(cx, id, LogState::Truncating { leader: fetches_from(partition) }, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        if let Some(log) = self.suspend(cx, id, LogState::Truncating { leader: fetches_from(partition) }, ErrorCode::NOT_LEADER_OR_FOLLOWER)
+        {
+            log.segments().write_times().for_each(|(base, time)| self.storage.add_write_time(log.id(), base, time));
+        }
         if let Some(partition) = self.table.get_mut(id).filter(|partition| to < partition.high) {
             probe!("a follower truncates below its high watermark");
             partition.high = to;
@@ -277,7 +281,10 @@ impl ReplicaManager {
 
     pub(super) fn on_opened(&mut self, cx: &mut Context, image: &Image, id: PartitionId, found: Recovered) {
         let Some(partition) = self.table.get_mut(id) else { return };
-        let log = Log::new(partition.log, partition.folder(), partition.owner.durability(cx.config().durability), found);
+        let mut log = Log::new(partition.log, partition.folder(), partition.owner.durability(cx.config().durability), found);
+        // Files are dated by this node's own clock.
+        let clock_lag_ms = cx.wall().0.saturating_sub(cx.own_clock().wall.0).max(0);
+        log.note_write_times(&self.storage.take_write_times(partition.log).unwrap_or_default(), clock_lag_ms);
         let was_refused = partition.refused.take().is_some();
         self.go_online(id, log);
         if id == METADATA {

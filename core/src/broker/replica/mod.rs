@@ -16,6 +16,7 @@ mod compaction;
 mod corruption;
 mod epoch_saves;
 mod events;
+mod handover;
 mod isr;
 mod log_state;
 mod lost_logs;
@@ -43,6 +44,7 @@ mod written_off;
 pub(crate) use append::Appended;
 pub(crate) use at_risk::is_metadata_current;
 pub(crate) use events::{Leadership, MetadataLogEvent, ReplicaEvent};
+pub(crate) use handover::HANDOVER_DURATION;
 pub(crate) use isr::IsrResult;
 pub(crate) use offset_query::{CLEANED_TIMESTAMP, LogBound};
 pub use pending_moves::PENDING_MOVES_FILE;
@@ -137,6 +139,7 @@ enum Timer {
     DeleteReplaced,
     ResumeMoves,
     PendingMoves,
+    EndHandover(PartitionId),
 }
 
 impl TimerKind for Timer {
@@ -149,6 +152,7 @@ impl TimerKind for Timer {
             Self::ResolveRepair(_) => "election or replacement of a repaired log",
             Self::DeleteReplaced => "deletion of replaced segments",
             Self::ResumeMoves | Self::PendingMoves => "moves between log directories",
+            Self::EndHandover(_) => "end of a handover",
         }
     }
 }
@@ -246,7 +250,8 @@ impl ReplicaManager {
     }
 
     /// The part of [`Self::start`] for a node without the broker role. With each measurement, the store also closes deleted segments.
-    pub(crate) fn start_measuring_space(&mut self, cx: &Context) {
+    pub(crate) fn start_without_broker(&mut self, cx: &mut Context, image: &Image) {
+        self.checkpoint_all(cx, image);
         if !mutant!(ControllerKeepsDeletedFiles) {
             self.storage.start(cx);
         }
@@ -341,6 +346,7 @@ impl ReplicaManager {
             Some(Timer::DeleteReplaced) => self.delete_replaced_segments(cx, image),
             Some(Timer::ResumeMoves) => self.resume_moves(cx, image),
             Some(Timer::PendingMoves) => self.on_pending_moves_timer(cx, image),
+            Some(Timer::EndHandover(id)) => self.end_handover(cx, id),
             None => {
                 self.storage.on_timer(cx);
                 self.on_remote_timer(cx);

@@ -177,7 +177,7 @@ impl ReplicaManager {
 
     /// Expires producers ahead of the periodic check.
     fn expire_producers_early(&mut self, cx: &mut Context) {
-        self.expire_producers(cx, Timestamp(cx.wall().0.saturating_sub(self.limits().producer_expiration_ms())));
+        self.expire_producers(cx, Timestamp(cx.time().earliest().0.saturating_sub(self.limits().producer_expiration_ms())));
         let state = &mut self.producer_limits;
         state.expire_at = cx.now().after(Duration::from_secs((1 + state.producers / EXPIRY_RATE) as u64));
     }

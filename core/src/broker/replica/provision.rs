@@ -105,7 +105,7 @@ impl ReplicaManager {
                 Change::TopicDeleted { topic, name } => self.delete_topic(cx, image, *topic, name),
                 // The image has all changes, and a broker config applies to every topic: once is enough.
                 Change::Configured { resource } if configured.insert(resource) => self.apply_config(cx, image, resource),
-                Change::TopicCreated { .. } | Change::Configured { .. } | Change::Other => {}
+                Change::TopicCreated { .. } | Change::Configured { .. } | Change::HandoversRequested { .. } | Change::Other => {}
             }
         }
         self.prune_stale_logs(cx, image);
@@ -202,10 +202,7 @@ impl ReplicaManager {
             self.repaired.insert(spec.id);
         }
         match found.state {
-            Ok(recovered) => {
-                self.on_opened(cx, image, spec.id, recovered);
-                self.apply_write_times(spec.id);
-            }
+            Ok(recovered) => self.on_opened(cx, image, spec.id, recovered),
             Err(fault) => self.on_open_failed(cx, image, spec.id, Shape::Reopen, &fault),
         }
     }
@@ -213,14 +210,6 @@ impl ReplicaManager {
     /// See `Broker::set_write_times`.
     pub(crate) fn set_write_times(&mut self, times: impl IntoIterator<Item = (LogId, Offset, Timestamp)>) {
         times.into_iter().for_each(|(log, base, time)| self.storage.add_write_time(log, base, time));
-        self.ids().into_iter().for_each(|id| self.apply_write_times(id));
-    }
-
-    fn apply_write_times(&mut self, id: PartitionId) {
-        let Some(times) = self.table.get(&id).and_then(|partition| self.storage.take_write_times(partition.log)) else { return };
-        if let Some(log) = self.table.log_mut(id) {
-            log.note_write_times(&times);
-        }
     }
 
     /// Adds a replica that is offline from the start.

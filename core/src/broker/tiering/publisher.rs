@@ -12,9 +12,9 @@ use crate::config::{Properties, Source, topic};
 use crate::controller::image::{Resource, ResourceKind, Topic};
 use crate::controller::{Change, Image, name};
 use crate::coordinator::offsets::Offsets;
-use crate::id::{LeaderEpoch, Offset, PartitionIndex, Ticket};
+use crate::id::{LeaderEpoch, Offset, PartitionIndex, Ticket, Uuid};
 use crate::partition::{OFFSETS_TOPIC, PartitionId};
-use crate::remote::{Catalog, CatalogTopic, GroupOffset, RemoteOp, RemoteOutcome, RemoteReply, layout};
+use crate::remote::{Catalog, CatalogTopic, GroupOffset, RemoteOp, RemoteOutcome, RemoteReply, SharedTopic, layout};
 use crate::time::Instant;
 use crate::{mutant, probe};
 use bytes::Bytes;
@@ -25,8 +25,8 @@ const DEFAULTS: [&str; 5] = ["cleanup.policy", "local.retention.bytes", "local.r
 /// The pause after a catalog for each of its topics, so that encoding catalogs takes a small share of the time.
 const PAUSE_PER_TOPIC: Duration = Duration::from_micros(200);
 
-/// The groups of a partition of `__consumer_offsets` with their offsets, if it is loaded.
-pub(crate) type GroupOffsets<'a> = &'a dyn Fn(PartitionIndex) -> Option<Vec<(&'a str, &'a Offsets)>>;
+/// The groups of a partition of `__consumer_offsets` with their offsets and the topics that they read as share groups, if it is loaded.
+pub(crate) type GroupOffsets<'a> = &'a dyn Fn(PartitionIndex) -> Option<Vec<(&'a str, &'a Offsets, SortedSet<Uuid>)>>;
 
 #[derive(Clone, Copy, Debug)]
 enum Document {
@@ -72,7 +72,7 @@ impl Publisher {
         let is_listed = |change: &Change| match change {
             Change::TopicCreated { .. } | Change::TopicDeleted { .. } | Change::PartitionCreated { .. } => true,
             Change::Configured { resource } => matches!(resource.kind, ResourceKind::Topic | ResourceKind::Broker),
-            Change::PartitionChanged { .. } | Change::ElrCleared { .. } | Change::Other => false,
+            Change::PartitionChanged { .. } | Change::ElrCleared { .. } | Change::HandoversRequested { .. } | Change::Other => false,
         };
         self.is_catalog_current &= !changes.iter().any(is_listed);
         // Another topic may have been tiered.
@@ -137,7 +137,7 @@ impl Publisher {
         });
         let Some((index, (epoch, high), groups)) = changed else { return };
         let mut rows = Vec::new();
-        for (group, (name, partitions)) in groups.iter().flat_map(|(group, offsets)| offsets.iter().map(move |topic| (group, topic))) {
+        for (group, (name, partitions)) in groups.iter().flat_map(|(group, offsets, _)| offsets.iter().map(move |topic| (group, topic))) {
             let Some((topic, remote)) = image.topic(name).zip(image.remote_id(name)) else { continue };
             rows.extend(partitions.iter().filter(|(_, committed)| committed.is_of(topic.id)).map(|(&partition, committed)| GroupOffset {
                 group: (*group).to_owned(),
@@ -147,10 +147,15 @@ impl Publisher {
                 metadata: committed.metadata.clone(),
             }));
         }
+        let mut shared = Vec::new();
+        for (group, _, topics) in &groups {
+            let topics = topics.iter().filter_map(|id| image.topic_by_id(*id));
+            shared.extend(topics.map(|topic| SharedTopic { group: (*group).to_owned(), topic: topic.name.to_string() }));
+        }
         self.next_group_partition = Some(PartitionIndex(index.0 + 1));
         self.written_groups.insert(index, (epoch, high));
         let dir = format!("{}/{index}", layout::groups_dir(owner));
-        self.put(cx, Document::Groups(index), dir, (epoch, high), GroupOffset::encode_all(rows.into_iter()));
+        self.put(cx, Document::Groups(index), dir, (epoch, high), GroupOffset::encode_all(rows.into_iter(), &shared));
     }
 
     /// The name starts with the epoch, because a repair or an unclean election can lower the offset.

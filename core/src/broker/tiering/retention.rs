@@ -2,20 +2,22 @@
 //! that a committed manifest covers. Followers take over their leader's local start.
 
 use super::writer::Writer;
-use crate::broker::context::Context;
+use crate::broker::context::{ClusterTime, Context};
 use crate::broker::replica::ReplicaManager;
 use crate::config::TopicConfig;
 use crate::id::Offset;
+use crate::log::segments::{APPEND_RETENTION_MS, has_expired};
 use crate::partition::PartitionId;
 use crate::partition::leader::Leader;
 use crate::remote::Manifest;
-use crate::time::Timestamp;
 use crate::{mutant, probe};
 
 /// The periodic check.
 pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &Writer) {
-    let (Some(local), wall) = (local_config(replicas, id), cx.wall()) else { return };
+    let Some(local) = local_config(replicas, id) else { return };
+    let (wall, latest) = (cx.time().for_retention(local.retention_ms), cx.wall());
     replicas.update_log(cx, id, |log, ops| {
+        log.date_segments(latest);
         let retains_nothing = local.retention_bytes == Some(0) && log.segments().active().bytes > 0;
         if retains_nothing || log.segments().active_aged(&local, wall) {
             log.roll_segment(ops);
@@ -25,7 +27,7 @@ pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager, id: Parti
     let (partition, Some(manifest)) = (&replicas.table()[&id], replicas.manifest(id).filter(|_| writer.has_claimed)) else { return };
     let Some(leader) = partition.leader().filter(|_| partition.config.cleanup.delete) else { return };
     let failed = if mutant!(FailedUploadsCount) { writer.failed_bytes } else { 0 };
-    let start = retained_from(leader, manifest, &partition.config, wall, failed);
+    let start = retained_from(leader, manifest, &partition.config, cx.time(), failed);
     if start > replicas.wanted_start(id).unwrap_or(manifest.start()) {
         probe!("retention moves the start of a tiered log");
         cx.info(format!(
@@ -54,7 +56,8 @@ pub(super) fn delete_local(cx: &mut Context, replicas: &mut ReplicaManager, id: 
         None if mutant!(LocalDeletedUntracked) => leader.high(),
         Some(_) | None => return,
     };
-    let (log, start) = (&leader.log, leader.log.segments().retained_from(leader.log.start(), uploaded, &local, cx.wall()));
+    let (log, wall) = (&leader.log, cx.time().for_retention(local.retention_ms));
+    let start = log.segments().retained_from(log.start(), uploaded, &local, wall);
     if start > log.start() {
         probe!("local segments are deleted after their upload");
         cx.info(format!("{}: deleting the local segments from offset {} to {start}, which are uploaded", log.name(), log.start()));
@@ -72,13 +75,15 @@ pub(super) fn follow_manifest(cx: &mut Context, replicas: &mut ReplicaManager, i
 }
 
 /// The log start offset that retention asks for. A local segment that is partly uploaded counts only with that part, which errs towards keeping records.
-fn retained_from(leader: &Leader, manifest: &Manifest, config: &TopicConfig, wall: Timestamp, extra_bytes: u64) -> Offset {
-    let log = &leader.log;
+fn retained_from(leader: &Leader, manifest: &Manifest, config: &TopicConfig, time: &ClusterTime, extra_bytes: u64) -> Offset {
+    let (log, wall) = (&leader.log, time.for_retention(config.retention_ms));
     let local_only = log.segments().all().iter().filter(|segment| segment.base >= manifest.end() || mutant!(RemoteBytesCountedTwice));
     let bytes = manifest.bytes() + local_only.map(|segment| segment.bytes).sum::<u64>() + extra_bytes;
     let mut excess = config.retention_bytes.map_or(0, |keep| bytes.saturating_sub(keep));
     let mut expired = manifest.segments().iter().take_while(|segment| {
-        let is_aged = config.retention_ms.is_some_and(|keep| wall.0.saturating_sub(segment.max_timestamp.0) > keep);
+        // A time that is far ahead came from a wrong clock, and would keep the segment for as long.
+        let written = Some(segment.name.written()).filter(|written| written.0 <= time.latest().0.saturating_add(APPEND_RETENTION_MS));
+        let is_aged = has_expired(config, segment.max_timestamp, written.unwrap_or(segment.max_timestamp), wall);
         let is_excess = excess >= segment.bytes.into();
         excess = excess.saturating_sub(segment.bytes.into());
         is_aged || is_excess

@@ -8,6 +8,7 @@ use crate::broker::replica::ReplicaManager;
 use crate::controller::Image;
 use crate::id::{Offset, Ticket};
 use crate::log::aborted::AbortedTxn;
+use crate::log::segments::APPEND_RETENTION_MS;
 use crate::mutant;
 use crate::partition::PartitionId;
 use crate::remote::layout::SegmentName;
@@ -117,7 +118,12 @@ impl Tiering {
 
     fn put(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, attempt: Attempt, builder: SegmentBuilder) {
         let (Some(writer), Some(manifest)) = (self.writers.get_mut(&attempt.id), replicas.manifest(attempt.id)) else { return };
-        let name = SegmentName { term: manifest.term(), number: writer.next_number };
+        let written = replicas.log(attempt.id).and_then(|log| log.segments().written_below(builder.end())).unwrap_or(cx.wall());
+        let name = SegmentName::new(manifest.term(), writer.next_number, written.min(cx.wall()));
+        if name.written().0 > cx.wall().0.saturating_add(APPEND_RETENTION_MS) {
+            // A clock that was ahead has dated this term's numbers.
+            return self.restart(cx, attempt.id);
+        }
         let (Some((segment, content)), Some(next_number)) = (builder.finish(name, cx.wall()), name.number.checked_add(1)) else {
             // Compaction had left no batch there, or the term has used up its numbers.
             return self.restart(cx, attempt.id);

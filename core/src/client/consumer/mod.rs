@@ -16,8 +16,7 @@ use super::producer::Token;
 use super::{GroupOffsets, Topic, TopicPartition};
 use crate::client::{Effect, Input};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, CallId, Offset};
-use crate::protocol::ApiKey;
+use crate::id::{BrokerId, Offset};
 use crate::rng::stream;
 use crate::time::{Instant, Now, Timestamp};
 use crate::wire::record::Record;
@@ -328,11 +327,6 @@ impl Consumer {
             }
         }
         self.drive(now);
-    }
-
-    /// The API and version of a call in flight.
-    pub(crate) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
-        self.cluster.api_of_call(call)
     }
 
     /// The next thing to do; `None` until the next input.

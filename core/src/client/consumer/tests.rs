@@ -4,6 +4,7 @@ use super::*;
 use crate::client::fake::{Fake, Faults, MS, Machine, World};
 use crate::client::io::Address;
 use crate::passes;
+use crate::protocol::ApiKey;
 use crate::wire::batch::Batch;
 
 impl Machine for Consumer {

@@ -14,8 +14,7 @@ use super::links::{LinkEffect, Outcome};
 use super::{Topic, TopicPartition};
 use crate::client::{Effect, Input};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, CallId, Offset, PartitionIndex, ProducerEpoch, ProducerId};
-use crate::protocol::ApiKey;
+use crate::id::{BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId};
 use crate::rng::stream;
 use crate::time::{Instant, Now, Timestamp};
 use crate::wire::batch::Compression;
@@ -60,6 +59,8 @@ pub enum Partitioner {
     UniformSticky,
     /// In turn, whatever the key.
     RoundRobin,
+    /// By the CRC-32 of the key, as in librdkafka; in turn if it is absent or empty.
+    Crc32,
 }
 
 /// How a producer behaves. Names and defaults are Kafka's.
@@ -314,11 +315,6 @@ impl Producer {
             Outcome::Written { of } => self.left(of),
             Outcome::Lost { of } => self.lost(now, of),
         }
-    }
-
-    /// The API and version of a call in flight.
-    pub(crate) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
-        self.cluster.api_of_call(call)
     }
 
     /// The next thing to do; `None` until the next input.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::queue::{BatchNo, Queue, Shape};
 use super::{NewRecord, Partitioner, Producer, Token, Why};
-use crate::client::partitioner::{BuiltIn, Partitions, RoundRobin, UniformSticky, by_key};
+use crate::client::partitioner::{BuiltIn, Partitions, RoundRobin, UniformSticky, by_crc32, by_key};
 use crate::client::{Topic, TopicPartition};
 use crate::id::PartitionIndex;
 use crate::rng::Rng;
@@ -25,6 +25,7 @@ enum Rule {
     KeyHash(RoundRobin),
     UniformSticky(UniformSticky),
     RoundRobin(RoundRobin),
+    Crc32(RoundRobin),
 }
 
 #[derive(Clone, Debug)]
@@ -45,6 +46,7 @@ impl Chooser {
             Partitioner::KeyHash => Rule::KeyHash(RoundRobin::default()),
             Partitioner::UniformSticky => Rule::UniformSticky(UniformSticky::default()),
             Partitioner::RoundRobin => Rule::RoundRobin(RoundRobin::default()),
+            Partitioner::Crc32 => Rule::Crc32(RoundRobin::default()),
         };
         Self { rule, waiting: VecDeque::new() }
     }
@@ -68,8 +70,9 @@ impl Chooser {
                 let available = u32::try_from(partitions.available.len()).unwrap_or(0).max(1);
                 by_key(key, if mutant!(KeyByAvailable) { available } else { partitions.count })
             }
+            (Rule::Crc32(_), Some(key @ [_, ..])) => by_crc32(key, partitions.count),
             (Rule::BuiltIn(rule), None) => rule.current(partitions, rng),
-            (Rule::KeyHash(rule), None) | (Rule::RoundRobin(rule), _) => rule.next(partitions),
+            (Rule::KeyHash(rule), None) | (Rule::RoundRobin(rule) | Rule::Crc32(rule), _) => rule.next(partitions),
             (Rule::UniformSticky(rule), _) => rule.current(partitions, rng),
         }
     }

@@ -13,8 +13,7 @@ use super::{Failure, Identity, NewRecord, Note, Producer, Scope, Token, Why};
 use crate::client::links::Outcome;
 use crate::client::{Effect, GroupOffsets, Input};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, CallId, ProducerEpoch, ProducerId};
-use crate::protocol::ApiKey;
+use crate::id::{BrokerId, ProducerEpoch, ProducerId};
 use crate::time::{Instant, Now};
 use std::collections::BTreeSet;
 use std::collections::VecDeque;
@@ -22,7 +21,6 @@ use std::time::Duration;
 
 /// How a transactional producer behaves. Names and defaults are Kafka's.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Config {
     /// How records are sent. It must be idempotent. Its `delivery_timeout` also limits how long each request to a coordinator is retried.
     pub producer: super::Config,
@@ -44,7 +42,6 @@ impl Config {
 
 /// What an application asks of a transactional producer.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Command {
     /// Writes a record in the current transaction. It is rejected between `Commit` or `Abort` and `Ended`. A record that exceeds
     /// [`room`](TransactionalProducer::room) fails, and the transaction with it.
@@ -59,7 +56,6 @@ pub enum Command {
 
 /// What a transactional producer tells its application.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Event {
     /// Earlier producers with this id are fenced, and their transactions have ended. Records may be sent before this, and wait for it.
     Ready,
@@ -180,11 +176,6 @@ impl TransactionalProducer {
             }
         }
         self.drive(now);
-    }
-
-    /// The API and version of a call in flight.
-    pub(crate) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
-        self.producer.api_of_call(call)
     }
 
     /// The next thing to do; `None` until the next input.

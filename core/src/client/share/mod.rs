@@ -25,7 +25,6 @@ use std::time::Duration;
 
 /// How a share consumer behaves. Names and defaults are Kafka's. Where a group starts and what it may see are configs of the group.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Config {
     /// The connection settings.
     pub common: Common,
@@ -58,7 +57,6 @@ impl Config {
 
 /// What becomes of a delivered record. The numbers are Kafka's `AcknowledgeType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Acknowledgement {
     /// It was processed.
     Accept = 1,
@@ -86,7 +84,6 @@ impl Receipt {
 
 /// A record that this consumer has acquired.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Delivery {
     /// Its partition.
     pub part: TopicPartition,
@@ -104,7 +101,6 @@ pub struct Delivery {
 
 /// What an application asks of a share consumer.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Command {
     /// One [`Event::Records`] follows as soon as there are any.
     Poll {
@@ -124,7 +120,6 @@ pub enum Command {
 
 /// What a share consumer tells its application.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Event {
     /// At least one record.
     Records(Vec<Delivery>),

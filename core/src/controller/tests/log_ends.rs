@@ -33,6 +33,7 @@ fn after_a_crash() -> (Cluster, PartitionId, LogEnds) {
 fn log_end(c: &Cluster, partition: PartitionId, (broker, last_epoch, offset): (i32, i32, i64)) -> LogEnd {
     let (incarnation, leader_epoch) = (c.broker(broker).incarnation, c.partition(partition).leader_epoch);
     LogEnd {
+        conflict: None,
         partition,
         broker: BrokerId(broker),
         incarnation,

@@ -2,7 +2,9 @@
 
 mod cluster;
 mod configs;
+mod defaults;
 mod demotion;
+mod internal_topics;
 mod isr;
 mod liveness;
 mod lives;
@@ -10,6 +12,7 @@ mod log_ends;
 mod moves;
 mod properties;
 mod safety;
+mod settings;
 mod tiering;
 mod topics;
 

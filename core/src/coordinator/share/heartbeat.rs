@@ -12,6 +12,7 @@ use crate::coordinator::held::Body;
 use crate::coordinator::{Caller, Coordinator, Topics};
 use crate::error::ErrorCode;
 use crate::id::{Offset, PartitionIndex};
+use crate::mutant;
 use crate::partition::PartitionId;
 use crate::time::Now;
 use crate::wire::api::share_group_describe::{self as describe, DescribedGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse};
@@ -85,7 +86,9 @@ impl Coordinator {
             let known = share.initialized(topic);
             if known.map_or(0, |known| known.len()) < count as usize {
                 let indexes = (0..count).map(PartitionIndex).filter(|index| known.is_none_or(|known| !known.contains(index)));
-                missing.extend(indexes.map(|index| (PartitionId { topic, index }, Offset::UNKNOWN)));
+                // `share.auto.offset.reset` decides only where a group begins with a topic. From then on, it skips no record.
+                let start = if known.is_some() && !mutant!(ShareSkipsNewPartition) { Offset::ZERO } else { Offset::UNKNOWN };
+                missing.extend(indexes.map(|index| (PartitionId { topic, index }, start)));
             }
         }
         if missing.is_empty() || self.share_operations.is_running(group) {

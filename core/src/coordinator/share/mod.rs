@@ -107,6 +107,11 @@ impl ShareGroup {
         self.members.bytes(group) + self.partitions.as_ref().map_or(0, Partitions::bytes)
     }
 
+    /// The topics in which it has a position, or is about to.
+    pub(super) fn topics(&self) -> SortedSet<Uuid> {
+        self.partitions.iter().flat_map(|it| it.initializing.keys().chain(it.initialized.keys())).copied().collect()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.members.members().is_empty()
     }

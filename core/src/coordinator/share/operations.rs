@@ -168,7 +168,9 @@ impl Coordinator {
                 response.responses.iter_mut().for_each(|it| it.error_code = errors.get(&it.topic_id).copied().unwrap_or(it.error_code));
             }
         } else {
-            let done = results.iter().filter(|(_, result)| result.is_ok());
+            // A heartbeat initializes a topic as a whole. Its retry would otherwise take the failed partitions for new ones.
+            let failed: SortedSet<Uuid> = errors.keys().map(|id| id.topic).filter(|_| matches!(request, Request::None)).collect();
+            let done = results.iter().filter(|(id, result)| result.is_ok() && !failed.contains(&id.topic));
             done.for_each(|(id, _)| partitions.finish_initializing(id.topic, id.index));
             // The new epoch assigns the partitions. After a failure, it can get past the state that a deleted group of this name has left.
             changes.extend(self.share_group(at, group).map(|share| ShareChange::Membership(share.members.next_epoch())));

@@ -300,7 +300,7 @@ fn a_newer_epoch_ends_whatever_a_node_was() {
     solo.begins(3, 3);
     assert_eq!(solo.q.leader().map(|(id, _)| id), Some(BrokerId(3)));
     solo.begins(2, 3);
-    assert_eq!(solo.q.leader().map(|(id, _)| id), Some(BrokerId(3)), "an epoch has one leader");
+    assert_eq!((solo.q.epoch(), solo.q.leader()), (LeaderEpoch(4), None), "a second leader ends the epoch");
 }
 
 /// It no longer has what it wrote then, and would write other records in the same epoch.

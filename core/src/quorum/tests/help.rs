@@ -228,6 +228,7 @@ impl Solo {
 
 pub(super) fn vote_request((replica_id, replica_directory_id): Replica, epoch: i32, last: (i32, i64), pre_vote: bool) -> vote::VoteRequest {
     let partition = vote::PartitionData {
+        klamm_conflict: 0,
         partition_index: PartitionIndex(0),
         replica_epoch: LeaderEpoch(epoch),
         replica_id,
@@ -245,8 +246,14 @@ pub(super) fn vote_request((replica_id, replica_directory_id): Replica, epoch: i
 }
 
 pub(super) fn voted(leader_epoch: LeaderEpoch, error_code: ErrorCode, vote_granted: bool) -> Response {
-    let partition =
-        vote::PartitionResult { partition_index: PartitionIndex(0), error_code, leader_id: BrokerId(-1), leader_epoch, vote_granted };
+    let partition = vote::PartitionResult {
+        partition_index: PartitionIndex(0),
+        error_code,
+        leader_id: BrokerId(-1),
+        leader_epoch,
+        vote_granted,
+        klamm_trust: 0,
+    };
     Response::Vote(vote::VoteResponse {
         error_code: ErrorCode::NONE,
         topics: vec![vote::TopicResult { topic_name: "__cluster_metadata".into(), partitions: vec![partition] }],

@@ -23,7 +23,6 @@ pub fn is_bearer_pair(key: &str, value: &str) -> bool {
 
 /// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Mechanism {
     /// A user name and a password.
     Plain,

@@ -35,6 +35,12 @@ impl Listener {
         self.plain_users.insert(name.to_owned(), password.digest());
     }
 
+    /// Whether this is the login of a user of PLAIN.
+    #[must_use]
+    pub fn has_plain_user(&self, name: &str, password: &Secret) -> bool {
+        self.plain_users.get(name) == Some(&password.digest())
+    }
+
     pub(crate) fn mechanisms(&self) -> impl Iterator<Item = Mechanism> {
         self.mechanisms.keys().copied()
     }

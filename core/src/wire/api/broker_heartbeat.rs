@@ -1,7 +1,7 @@
 //! BrokerHeartbeat: a broker lives (KIP-631).
 
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, Offset, Uuid};
+use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
@@ -14,6 +14,14 @@ message! {
         want_shut_down: bool = ..,
         offline_log_dirs: Vec<Uuid> = 1..; tag 0,
         cordoned_log_dirs: Option<Vec<Uuid>> = 2..; tag 1,
+        klamm_handovers: Vec<KlammHandover> = ..; tag 10030,
+    }
+
+    /// A leadership that the controller is about to move. In a heartbeat: its possible successors have all acknowledged records.
+    KlammHandover {
+        topic_id: Uuid = ..,
+        partition_index: PartitionIndex = ..,
+        leader_epoch: LeaderEpoch = ..,
     }
 }
 

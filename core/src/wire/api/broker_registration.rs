@@ -16,6 +16,7 @@ message! {
         is_migrating_zk_broker: bool = 1..,
         log_dirs: Vec<Uuid> = 2..,
         previous_broker_epoch: i64 = 3..; default -1,
+        klamm_has_crashed: bool = ..; tag 10000,
     }
 
     Listener {

@@ -22,6 +22,13 @@ message! {
         throttle_time_ms: i32 = ..,
         error_code: ErrorCode = 3..,
         results: Vec<DescribeLogDirsResult> = ..,
+        klamm_alerts: Vec<KlammAlert> = 2..; tag 10000,
+    }
+
+    /// An alert of the broker, for `klamm cluster health`.
+    KlammAlert {
+        is_error: bool = ..,
+        message: String = ..,
     }
 
     DescribeLogDirsResult {

@@ -2,6 +2,7 @@
 
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerId, Uuid};
+use crate::time::Timestamp;
 use crate::wire::frame::Records;
 use crate::wire::macros::message;
 
@@ -21,6 +22,19 @@ message! {
         topics: Vec<FetchTopic> = ..,
         forgotten_topics_data: Vec<ForgottenTopic> = 7..,
         rack_id: String = 11..,
+        klamm_clock: KlammClock = 12..; tag 10010,
+    }
+
+    /// Only in fetches of the metadata log (docs/adr/0028). A time of 0 is unknown.
+    KlammClock {
+        own_time: Timestamp = ..,
+        cluster_time: Timestamp = ..,
+        skews: Vec<KlammSkew> = ..,
+    }
+
+    KlammSkew {
+        node_id: BrokerId = ..,
+        skew_ms: i64 = ..,
     }
 
     ReplicaState {
@@ -43,6 +57,7 @@ message! {
         partition_max_bytes: i32 = ..,
         replica_directory_id: Uuid = 17..; tag 0,
         high_watermark: Offset = 18..; tag 1; default Offset(i64::MAX),
+        klamm_is_corrupt: bool = 12..; tag 10040,
     }
 
     ForgottenTopic {
@@ -60,6 +75,7 @@ message! {
         session_id: i32 = 7..,
         responses: Vec<FetchableTopicResponse> = ..,
         node_endpoints: Vec<NodeEndpoint> = 16..; tag 0,
+        klamm_clock: KlammClock = 12..; tag 10010,
     }
 
     FetchableTopicResponse {
@@ -80,6 +96,9 @@ message! {
         aborted_transactions: Option<Vec<AbortedTransaction>> = ..; default Some(Vec::new()),
         preferred_read_replica: BrokerId = 11..; default BrokerId(-1),
         records: Option<Records> = ..,
+        klamm_epoch_start: Offset = 12..; tag 10000; default Offset(-1),
+        klamm_epoch_checksum: i64 = 12..; tag 10001; default -1,
+        klamm_has_gaps: bool = 12..; tag 10002,
     }
 
     EpochEndOffset {

@@ -26,6 +26,7 @@ message! {
         last_offset_epoch: LeaderEpoch = ..,
         last_offset: Offset = ..,
         pre_vote: bool = 2..,
+        klamm_conflict: i8 = ..; tag 10000,
     }
 }
 
@@ -48,6 +49,7 @@ message! {
         leader_id: BrokerId = ..,
         leader_epoch: LeaderEpoch = ..,
         vote_granted: bool = ..,
+        klamm_trust: i8 = ..; tag 10000,
     }
 
     NodeEndpoint {

@@ -6,6 +6,7 @@ use super::security::{
     AccessControlEntryRecord, ClientQuotaRecord, RemoveAccessControlEntryRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord,
 };
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, ProducerId, Uuid};
+use crate::wire::api::broker_heartbeat::KlammHandover;
 use crate::wire::frame::Writer;
 use crate::wire::macros::message;
 use crate::wire::primitive::{Malformed, Reader, Shape};
@@ -107,7 +108,6 @@ metadata_records! {
 
 metadata_records! {
     /// A record of the metadata log about ACLs, SCRAM credentials or quotas.
-    #[non_exhaustive]
     SecurityRecord;
     11 UserScramCredential(UserScramCredentialRecord) ..=0;
     14 ClientQuota(ClientQuotaRecord) ..=0;
@@ -118,7 +118,6 @@ metadata_records! {
 
 metadata_records! {
     /// A record of a feature that klamm does not serve. It is kept so that Kafka can take the cluster back.
-    #[non_exhaustive]
     PreservedRecord;
     10 DelegationToken(DelegationTokenRecord) ..=0;
     21 ZkMigrationState(ZkMigrationStateRecord) ..=0;
@@ -214,6 +213,8 @@ message! {
         directories: Vec<Uuid> = 1..,
         eligible_leader_replicas: Option<Vec<BrokerId>> = 2..; tag 1,
         last_known_elr: Option<Vec<BrokerId>> = 2..; tag 2,
+        klamm_unverified: Vec<BrokerId> = ..; tag 10000,
+        klamm_forced_epoch: LeaderEpoch = ..; tag 10001; default LeaderEpoch(-1),
     }
 }
 
@@ -241,6 +242,8 @@ message! {
         eligible_leader_replicas: Option<Vec<BrokerId>> = 2..; tag 6,
         last_known_elr: Option<Vec<BrokerId>> = 2..; tag 7,
         directories: Option<Vec<Uuid>> = 1..; tag 8,
+        klamm_unverified: Option<Vec<BrokerId>> = ..; tag 10000,
+        klamm_is_forced: bool = ..; tag 10001,
     }
 }
 
@@ -297,8 +300,12 @@ message! {
 }
 
 message! {
-    /// Nothing: only the log's end moves (KIP-835).
-    NoOpRecord {}
+    /// Changes no metadata (KIP-835). klamm's controller uses it to ask leaders for a handover, and to note the probation of its clock (docs/adr/0028).
+    NoOpRecord {
+        klamm_jump_ms: i64 = ..; tag 10011,
+        klamm_jump_age_ms: i64 = ..; tag 10012,
+        klamm_handovers: Vec<KlammHandover> = ..; tag 10030,
+    }
 }
 
 message! {

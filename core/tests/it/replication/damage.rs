@@ -66,6 +66,23 @@ fn a_damaged_log_that_the_minimum_needs_is_given_up_when_another_one_is_back() {
     assert_filled(&trio, away, 10);
 }
 
+#[test]
+fn consumers_are_not_redirected_to_a_corrupt_follower_that_the_minimum_needs() {
+    let mut trio = Trio::new(&[RACKS]);
+    trio.create("t", 3, &[("min.insync.replicas", "2")]);
+    assert_eq!(trio.produce("t", 8, -1), E::NONE);
+    let (leader, followers) = (trio.leader("t"), trio.followers("t"));
+    let (corrupt, rack) = (followers[1], format!("r{}", followers[1]));
+    trio.kill(followers[0]);
+    trio.pass(Duration::from_secs(40));
+    assert_eq!(read(&mut trio, leader, 12, 0, &rack).preferred_read_replica, BrokerId(corrupt));
+    trio.rot(corrupt, "t", 3, false);
+    trio.pass(Duration::from_secs(20));
+    assert!(says(&trio, corrupt, "as a follower, until another replica is in sync"), "{:?}", trio.notes);
+    let served = read(&mut trio, leader, 12, 0, &rack);
+    assert_eq!((served.preferred_read_replica, has_records(&served)), (BrokerId(-1), true));
+}
+
 /// Neither of the two that are in sync can be read from end to end, and each can read what the other one cannot.
 #[test]
 fn two_damaged_logs_that_the_minimum_needs_lead_by_turns_until_the_third_has_everything() {

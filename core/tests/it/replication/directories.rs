@@ -214,6 +214,26 @@ fn a_replica_that_has_just_moved_to_a_disk_that_is_replaced_is_offline_until_it_
     assert_filled(&trio, follower, 8);
 }
 
+#[test]
+fn a_leader_whose_log_is_lost_yields_to_a_replica_that_started_uncleanly() {
+    let mut trio = beside_the_controller(2, &[]);
+    let leader = trio.leader("t");
+    let follower = others(controller(&trio)).into_iter().find(|node| *node != leader).expect("one of two");
+    move_to(&mut trio, follower, "/data-0");
+    trio.lose(follower, ApiKey::AssignReplicasToDirs);
+    move_to(&mut trio, follower, "/data-1");
+    [follower, leader].into_iter().for_each(|node| trio.kill(node));
+    trio.lose_nothing();
+    trio.replace_disk(follower);
+    trio.start(follower);
+    trio.pass(Duration::from_secs(20));
+    trio.corrupt_files(leader, "broker-epoch");
+    trio.start(leader);
+    trio.pass(Duration::from_secs(30));
+    assert_eq!(trio.leader("t"), leader);
+    assert_filled(&trio, follower, 8);
+}
+
 /// `emptied` is down, with its log on its second disk, but the controller has it on the first. The second is replaced while `intact` is down too.
 fn assert_no_empty_log_is_elected(trio: &mut Trio, intact: i32, emptied: i32) {
     passes!("a log was lost with a directory to which it was not assigned");

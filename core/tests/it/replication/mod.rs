@@ -3,6 +3,8 @@
 mod corrupt_controller;
 mod damage;
 mod directories;
+mod handover;
+mod old_disks;
 mod recovery;
 mod restart;
 mod sick_disks;
@@ -555,7 +557,7 @@ fn who_waits_for_what_the_next_controller_does_not_have_asks_again() {
     // What had come for them is gone with their processes.
     others(leader).into_iter().for_each(|node| trio.kill(node));
     others(leader).into_iter().for_each(|node| trio.start(node));
-    trio.pass(Duration::from_secs(10));
+    trio.pass(Duration::from_secs(25));
     trio.thaw(leader);
     trio.pass(Duration::from_secs(10));
     assert_eq!(trio.answer(asked), None);

@@ -3,17 +3,17 @@
 use super::*;
 use klamm_core::broker::View;
 
-const NODES: [i32; 3] = [1, 2, 3];
+pub(super) const NODES: [i32; 3] = [1, 2, 3];
 const METADATA: &str = "__cluster_metadata";
-const SETTLED: Duration = Duration::from_secs(30);
+pub(super) const SETTLED: Duration = Duration::from_secs(30);
 
 /// No node sees another one fail.
-fn kill_all(trio: &mut Trio) {
+pub(super) fn kill_all(trio: &mut Trio) {
     NODES.iter().for_each(|node| trio.freeze(*node));
     NODES.iter().for_each(|node| trio.kill(*node));
 }
 
-fn controller(trio: &Trio, among: &[i32]) -> Option<i32> {
+pub(super) fn controller(trio: &Trio, among: &[i32]) -> Option<i32> {
     among.iter().copied().find(|node| trio.broker(*node).view().quorum_led().is_some())
 }
 

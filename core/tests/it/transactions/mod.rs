@@ -1,7 +1,6 @@
 //! Transactions through three brokers, in both protocol versions.
 
 mod cluster;
-mod compat;
 mod limits;
 
 use crate::answer;

@@ -19,14 +19,15 @@ use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex
 use klamm_core::log::checkpoint;
 use klamm_core::log::epochs::Epochs;
 use klamm_core::log::producers::Producers;
+use klamm_core::protocol::{ApiKey, decode_request, decode_response, encode_request, encode_response};
 use klamm_core::quorum::Election;
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Header, Identity, Payload, Records};
 use klamm_core::wire::records::control::{self, QuorumOf};
 use klamm_core::wire::records::metadata::{ConfigRecord, FeatureLevelRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
-use klamm_core::wire::{ApiKey, Frame, decode_request, decode_response, encode_request, encode_response, structure};
+use klamm_core::wire::{Frame, structure};
 use klamm_jepsen::edn::{EdnOps, write_edn_line};
 use klamm_jepsen::history::{History, JsonLines, Op};
 use std::collections::BTreeMap;
@@ -252,8 +253,8 @@ fn run_store(root: &Path, ops: Vec<StoreOp>) -> bool {
         }
         let Opened { mut store, dirs } = store::open(vec![(DirId(0), disk)], &owner(), Options::default()).await;
         for (ticket, op) in (0..).map(Ticket).zip(ops) {
-            store.submit(ticket, op);
-            store.done().await.1.expect("the disk works");
+            store.start(ticket, op);
+            store.completion().await.1.expect("the disk works");
         }
         let Some(Ok(log)) = dirs[0].1.as_ref().ok().and_then(|dir| dir.logs.first()).map(|found| &found.state) else { return false };
         assert!(log.start <= log.end && log.segments.is_sorted_by(|a, b| a.base < b.base), "{log:?}");

@@ -12,7 +12,6 @@ const MAGIC_POSITION: usize = 16;
 
 /// The partitions of one node.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Partitions {
     /// The number of replicas.
     pub count: usize,

@@ -3,7 +3,13 @@
 use super::Report;
 use crate::cli::ask::address;
 use crate::cli::program::Program;
-use crate::client::admin::Admin;
+use crate::client::admin::{Admin, unexpected_response};
+use klamm_core::client::io::Address;
+use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
+use klamm_core::security::MISSING_AUTHORIZER;
+use klamm_core::security::acl::{Operation, PatternType, Permission, ResourceType};
+use klamm_core::wire::api::describe_acls::DescribeAclsRequest;
 
 impl Report {
     pub(super) async fn add_live(&mut self, admin: &mut Admin) -> Result<(), String> {
@@ -13,6 +19,9 @@ impl Report {
         }
         for broker in &metadata.brokers {
             let (id, at) = (broker.node_id, address(broker));
+            if self.lacks_authorizer && !self.refused.iter().any(|why| why == MISSING_AUTHORIZER) && may_have_acls(admin, &at).await? {
+                self.refused.push(MISSING_AUTHORIZER.to_owned());
+            }
             match Program::at(admin, &at).await? {
                 program if program.is_supported() => self.served.push(format!("live: broker {id} runs {program}")),
                 program => self.refused.push(format!("broker {id} runs {program}; klamm runs beside Kafka 3.9 to 4.3")),
@@ -27,4 +36,20 @@ impl Report {
         }
         Ok(())
     }
+}
+
+/// Whether a broker lists ACLs, or its authorizer refuses to.
+async fn may_have_acls(admin: &mut Admin, at: &Address) -> Result<bool, String> {
+    let request = DescribeAclsRequest {
+        resource_type_filter: ResourceType::ANY.0,
+        resource_name_filter: None,
+        pattern_type_filter: PatternType::ANY.0,
+        principal_filter: None,
+        host_filter: None,
+        operation: Operation::ANY.0,
+        permission_type: Permission::ANY.0,
+    };
+    let response = admin.send_to(at, Request::DescribeAcls(request), 2).await?;
+    let Response::DescribeAcls(response) = response else { return Err(unexpected_response(&response)) };
+    Ok(!response.resources.is_empty() || response.error_code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
 }

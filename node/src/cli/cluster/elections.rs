@@ -1,12 +1,14 @@
 //! Leader elections on request.
 
 use crate::cli::ask::{accept, refusal};
+use crate::cli::confirm::Confirm;
 use crate::cli::offsets;
-use crate::cli::output::outln;
+use crate::cli::output::{ids, outln};
 use crate::client::admin::{Admin, unexpected_response};
 use clap::Args;
 use klamm_core::client::TopicPartition;
 use klamm_core::error::ErrorCode;
+use klamm_core::id::BrokerId;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use std::collections::BTreeSet;
@@ -23,14 +25,40 @@ pub(super) struct Elect {
     /// Give partitions without a leader to a live replica outside the ISR. This loses the records that it lacks
     #[arg(long, requires = "places")]
     unclean: bool,
+    #[command(flatten)]
+    confirm: Confirm,
 }
 
 impl Elect {
     pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
         let mut parts = offsets::partitions_of_all(admin, &self.places).await?;
+        let metadata = admin.metadata(None).await?;
+        let all = super::state::partitions(&metadata).map(|(topic, it)| (TopicPartition::new(topic, it.partition_index.0), it));
         if self.places.is_empty() {
-            let metadata = admin.metadata(None).await?;
-            parts.extend(super::state::partitions(&metadata).map(|(topic, it)| TopicPartition::new(topic, it.partition_index.0)));
+            parts.extend(all.clone().map(|(part, _)| part));
+        }
+        let mut losses = Vec::new();
+        for (part, partition) in all.filter(|(part, _)| parts.contains(part)) {
+            let is_online = |id: &BrokerId| metadata.brokers.iter().any(|broker| broker.node_id == *id);
+            let (online, offline): (Vec<_>, Vec<_>) = partition.replica_nodes.iter().copied().partition(is_online);
+            if self.unclean && partition.leader_id.0 < 0 {
+                let (online, offline) = (ids(&online), ids(&offline));
+                losses.push(format!("{part}: this elects one of the brokers {online}, and deletes the records that only {offline} have"));
+            } else if self.unclean {
+                let leader = partition.leader_id;
+                losses.push(format!("{part}: if followers have records that leader {leader} lacks, this deletes those"));
+            } else if self.confirm.dry_run && partition.replica_nodes.first() != Some(&partition.leader_id) {
+                outln!("{part}: its preferred replica is not the leader");
+            }
+        }
+        if !losses.is_empty() {
+            losses.push(format!(
+                "{} partition(s) may lose acknowledged records; only the replicas that have them know how many",
+                losses.len()
+            ));
+        }
+        if !self.confirm.approve(&losses)? {
+            return Ok(());
         }
         let (elected, refused) = elect(admin, parts.iter().collect(), self.unclean).await?;
         outln!("elected {elected} leader(s); {} partition(s) needed no election", parts.len() - elected - refused.len());

@@ -1,5 +1,6 @@
 //! Partition reassignments (KIP-455): starts, lists, awaits and cancels them.
 
+use super::throttle::Throttle;
 use crate::cli::ask::accept;
 use crate::cli::offsets;
 use crate::cli::output::{Output, Table, ids, outln};
@@ -43,7 +44,6 @@ impl Moves {
     pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
         let named = offsets::partitions_of_all(admin, &self.places).await?;
         let mut moving = super::state::from_controller(ongoing(admin)).await?;
-        let all = moving.len();
         moving.retain(|part, _| self.places.is_empty() || named.contains(part));
         if !self.cancel {
             let rows = moving.iter().map(|(part, it)| {
@@ -54,8 +54,7 @@ impl Moves {
         }
         submit(admin, &Vec::from_iter(moving.keys().map(|part| (part, None))), true).await?;
         outln!("cancelled {} move(s)", moving.len());
-        if moving.len() == all && super::throttle::is_set(admin).await {
-            super::throttle::remove(admin).await?;
+        if Throttle::default().remove(admin).await? {
             outln!("removed the replication throttles");
         }
         Ok(())

@@ -1,10 +1,13 @@
 //! Carries out a rebalance or a decommission. All progress is in the cluster, so a command may be interrupted and repeated.
 
 use super::plan::{Plan, Racks};
+use super::racks::{self, Placement, Review};
 use super::state::{from_controller, partitions, quorum};
-use super::{elections, moves, throttle};
+use super::throttle::{self, Copies, Throttle};
+use super::{elections, moves};
 use crate::cli::ask::{accept, address};
 use crate::cli::configs::{self, BROKER};
+use crate::cli::confirm::Confirm;
 use crate::cli::log_dirs::LogDirs;
 use crate::cli::output::{Table, ids, outln};
 use crate::client::admin::{Admin, unexpected_response};
@@ -29,10 +32,9 @@ const METADATA_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
-    /// Show the plan without changing anything
-    #[arg(long)]
-    dry_run: bool,
-    /// Limit each broker's copying to this many bytes per second. Replaces any replication throttles, and removes them at the end
+    #[command(flatten)]
+    confirm: Confirm,
+    /// Limit each broker's copying to this many bytes per second. At the end, the former throttles are restored
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(i64).range(1..))]
     throttle: Option<i64>,
 }
@@ -43,7 +45,7 @@ struct Layout {
     metadata: MetadataResponse,
     /// In the order in which they should move: each topic gives up the same share.
     partitions: Vec<(TopicPartition, Vec<BrokerId>)>,
-    moving: BTreeSet<TopicPartition>,
+    moving: Copies,
     dirs: LogDirs,
 }
 
@@ -80,8 +82,8 @@ impl Options {
         let mut plan = layout.plan(&racks, wanted)?;
         plan.balance(&Vec::from_iter(layout.partitions.iter().map(|(part, _)| layout.dirs.sizes.get(part).copied().unwrap_or(0))));
         let moves = layout.moves(plan);
-        self.execute(admin, &layout, &moves).await?;
-        if !self.dry_run {
+        if self.approve(admin, &layout, &racks, &moves).await? {
+            self.execute(admin, &layout, &moves).await?;
             confirm(admin, &moves).await?;
             // A partition whose preferred leader cannot take over now keeps its leader.
             elections::elect(admin, layout.partitions.iter().map(|(part, _)| part).collect(), false).await?;
@@ -102,7 +104,13 @@ impl Options {
         }
         let racks = layout.racks(&brokers)?;
         let moves = layout.moves(layout.plan(&racks, |_, current| current)?);
-        for broker in layout.metadata.brokers.iter().filter(|it| brokers.contains(&it.node_id) && !self.dry_run) {
+        if !self.approve(admin, &layout, &racks, &moves).await? {
+            for broker in brokers.iter().filter(|id| layout.metadata.brokers.iter().all(|it| it.node_id != **id)) {
+                outln!("broker {broker} is offline, and would be unregistered");
+            }
+            return Ok(());
+        }
+        for broker in layout.metadata.brokers.iter().filter(|it| brokers.contains(&it.node_id)) {
             let (id, change) = (broker.node_id, configs::change(CORDON.to_owned(), Some("*".to_owned())));
             match configs::alter(admin, Some(&address(broker)), BROKER, &[id.to_string()], &[change]).await {
                 Ok(()) => outln!("cordoned broker {id}; to keep it after all, run `klamm cluster config --broker {id} --unset {CORDON}`"),
@@ -110,12 +118,6 @@ impl Options {
             }
         }
         self.execute(admin, &layout, &moves).await?;
-        if self.dry_run {
-            for broker in brokers.iter().filter(|id| layout.metadata.brokers.iter().all(|it| it.node_id != **id)) {
-                outln!("broker {broker} is offline, and would be unregistered");
-            }
-            return Ok(());
-        }
         // A topic may have been created meanwhile.
         let (after, voters) = (Layout::read(admin, None).await?, quorum(admin).await?.current_voters);
         for broker in brokers {
@@ -137,37 +139,62 @@ impl Options {
         Ok(())
     }
 
-    async fn execute(&self, admin: &mut Admin, layout: &Layout, moves: &[Move]) -> Result<(), String> {
-        if self.dry_run && !moves.is_empty() {
+    /// Shows the plan, and what it gives up. Returns whether to carry it out.
+    async fn approve(&self, admin: &mut Admin, layout: &Layout, usable: &Racks, moves: &[Move]) -> Result<bool, String> {
+        if self.confirm.dry_run && !moves.is_empty() {
             let rows = moves.iter().map(|it| [json!(&*it.part.topic), json!(it.part.partition.0), ids(&it.from), ids(&it.to)]);
             Table::new(["TOPIC", "PARTITION", "REPLICAS", "NEW REPLICAS"], rows).print();
         }
-        let copies: usize = moves.iter().map(|it| it.to.iter().filter(|id| !it.from.contains(id)).count()).sum();
+        let copies: usize = moves.iter().map(|it| it.added().len()).sum();
         outln!("{} partition(s) to change, {copies} replica(s) to copy, {} already moving", moves.len(), layout.moving.len());
-        if self.dry_run {
-            return Ok(());
+        let Review { weakened, remaining } = layout.review_racks(admin, usable, moves).await;
+        remaining.iter().for_each(|reason| eprintln!("klamm: warning: {reason}"));
+        let mut losses: Vec<String> = weakened.iter().map(|reason| format!("this weakens the spread over racks: {reason}")).collect();
+        let lowered = moves.iter().filter(|it| it.to.len() < it.from.len());
+        if let Some(fewest) = lowered.clone().map(|it| it.to.len()).min() {
+            let deleted: usize = lowered.clone().map(|it| it.from.len() - it.to.len()).sum();
+            losses.push(format!("this deletes {deleted} replica(s) of {} partition(s), and leaves as few as {fewest}", lowered.count()));
         }
-        let awaited: BTreeSet<TopicPartition> = moves.iter().map(|it| it.part.clone()).chain(layout.moving.iter().cloned()).collect();
-        if self.throttle.is_some() && !awaited.is_empty() {
-            throttle::set(admin, awaited.iter().map(|part| part.topic.to_string()).collect(), self.throttle).await?;
+        self.confirm.approve(&losses)
+    }
+
+    async fn execute(&self, admin: &mut Admin, layout: &Layout, moves: &[Move]) -> Result<(), String> {
+        let mut copies = layout.moving.clone();
+        for planned in moves {
+            let [senders, receivers] = copies.entry(planned.part.clone()).or_default();
+            senders.extend(&planned.from);
+            receivers.extend(planned.added());
         }
+        let throttle = match self.throttle.filter(|_| !copies.is_empty()) {
+            Some(rate) => Throttle::set(admin, &copies, rate).await?,
+            None => Throttle::default(),
+        };
         let (resized, moved): (Vec<&Move>, Vec<&Move>) = moves.iter().partition(|it| it.from.len() != it.to.len());
         // Stale metadata still lists the replicas that a reassignment has removed. A plan made from it must not keep them.
         for (batch, may_resize) in [(resized, true), (moved, false)] {
             moves::submit(admin, &Vec::from_iter(batch.iter().map(|it| (&it.part, Some(&it.to[..])))), may_resize).await?;
         }
-        if copies > 0 {
+        if moves.iter().any(|it| !it.added().is_empty()) {
             outln!("if this is interrupted, the moves go on; run the same command again to finish");
         }
-        moves::wait_for(admin, &awaited).await?;
-        if self.throttle.is_some() {
-            throttle::remove(admin).await?;
-        } else if throttle::is_set(admin).await {
+        moves::wait_for(admin, &copies.into_keys().collect()).await?;
+        match throttle.remove(admin).await {
+            Err(why) if self.throttle.is_some() => return Err(format!("{why}; run this command again to remove its throttle")),
+            Err(why) => eprintln!("klamm: warning: cannot remove the throttles of earlier runs: {why}"),
+            Ok(_) => {}
+        }
+        if throttle::has_foreign_rate(admin).await {
             eprintln!(
-                "klamm: warning: replication is still throttled; to remove the throttle, run this command again with `--throttle BYTES`"
+                "klamm: warning: replication is still throttled by rates that this command did not set; see `klamm cluster config --broker ID`"
             );
         }
         Ok(())
+    }
+}
+
+impl Move {
+    fn added(&self) -> Vec<BrokerId> {
+        self.to.iter().copied().filter(|id| !self.from.contains(id)).collect()
     }
 }
 
@@ -177,16 +204,16 @@ impl Layout {
         // The controller answered that, and a broker's metadata is a moment behind it.
         tokio::time::sleep(moves::POLL_INTERVAL).await;
         let metadata = admin.metadata(topics).await?;
-        let (mut ranked, mut moving) = (Vec::new(), BTreeSet::new());
+        let (mut ranked, mut moving) = (Vec::new(), Copies::new());
         for topic in &metadata.topics {
             let name = topic.name.as_deref().unwrap_or_default();
             let message = (topic.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).then_some("the topic does not exist");
             accept(&format!("`{name}`"), topic.error_code, message)?;
             for partition in topic.partitions.iter().filter(|it| !it.replica_nodes.is_empty()) {
                 let part = TopicPartition::new(name, partition.partition_index.0);
-                let target =
-                    targets.remove(&part).map(|it| it.replicas.into_iter().filter(|id| !it.removing_replicas.contains(id)).collect());
-                moving.extend(target.is_some().then(|| part.clone()));
+                let ongoing = targets.remove(&part);
+                moving.extend(ongoing.clone().map(|it| (part.clone(), [it.replicas, it.adding_replicas])));
+                let target = ongoing.map(|it| it.replicas.into_iter().filter(|id| !it.removing_replicas.contains(id)).collect());
                 let rank = (u64::from(part.partition.0.unsigned_abs()) << 32) / topic.partitions.len() as u64;
                 ranked.push((rank, part, target.unwrap_or_else(|| partition.replica_nodes.clone())));
             }
@@ -231,6 +258,29 @@ impl Layout {
             wanted => Ok((replicas.clone(), wanted)),
         });
         Ok(Plan::new(racks, partitions.collect::<Result<_, _>>()?))
+    }
+
+    /// Finds nothing in a cluster without racks.
+    async fn review_racks(&self, admin: &mut Admin, usable: &Racks, moves: &[Move]) -> Review {
+        const MIN_INSYNC: &str = "min.insync.replicas";
+        let online: Racks = self.metadata.brokers.iter().map(|it| (it.node_id, it.rack.clone())).collect();
+        if online.values().all(Option::is_none) {
+            return Review::default();
+        }
+        let names: Vec<String> = self.metadata.topics.iter().filter_map(|topic| topic.name.clone()).collect();
+        let mut min_insync = BTreeMap::<String, usize>::new();
+        for (topic, described) in configs::describe_topics(admin, &names, &[MIN_INSYNC]).await.unwrap_or_default() {
+            let value = described.ok().and_then(|described| configs::value(&described, MIN_INSYNC)?.parse().ok());
+            min_insync.extend(value.map(|value| (topic, value)));
+        }
+        let targets: BTreeMap<&TopicPartition, &[BrokerId]> = moves.iter().map(|it| (&it.part, &it.to[..])).collect();
+        let mut placements = Vec::new();
+        for (part, from) in &self.partitions {
+            let to = targets.get(part).copied().unwrap_or(from);
+            // A partition never needs more in-sync replicas than it has.
+            placements.push(Placement { part, from, to, min_insync: min_insync.get(&*part.topic).map_or(1, |it| to.len().min(*it)) });
+        }
+        racks::review(&online, usable, &placements)
     }
 
     fn moves(&self, plan: Plan<'_>) -> Vec<Move> {

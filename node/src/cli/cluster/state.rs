@@ -1,6 +1,6 @@
 //! The brokers, the controller quorum and the replicas of a cluster, and whether they are in sync.
 
-use super::dirs;
+use super::brokers::{self, Findings};
 use crate::cli::ask::{accept, address, briefly};
 use crate::cli::output::{Output, Table, ids, outln};
 use crate::cli::program::Program;
@@ -73,7 +73,7 @@ async fn programs(like: &Admin, nodes: SortedMap<BrokerId, Address>) -> SortedMa
 }
 
 /// Each partition with the name of its topic.
-pub(super) fn partitions(metadata: &MetadataResponse) -> impl Iterator<Item = (&str, &MetadataResponsePartition)> {
+pub(super) fn partitions(metadata: &MetadataResponse) -> impl Iterator<Item = (&str, &MetadataResponsePartition)> + Clone {
     metadata.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it)))
 }
 
@@ -88,14 +88,17 @@ impl State {
         described.map(drop)
     }
 
-    /// An error says what is not in sync, and which log directories are impaired.
-    pub(super) async fn check(admin: &mut Admin) -> Result<(), String> {
-        let metadata = admin.metadata(None).await?;
-        let mut problems = dirs::problems(admin, &metadata).await;
-        problems.extend(
+    /// What is not in sync, and what the brokers report about themselves.
+    pub(super) async fn check(admin: &mut Admin) -> Findings {
+        let metadata = match admin.metadata(None).await {
+            Ok(metadata) => metadata,
+            Err(why) => return Findings { problems: vec![why], warnings: Vec::new() },
+        };
+        let mut findings = brokers::findings(admin, &metadata).await;
+        findings.problems.extend(
             quorum(admin).await.and_then(|quorum| Self { metadata, quorum, programs: SortedMap::new(), moving: None }.check_sync()).err(),
         );
-        if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
+        findings
     }
 
     fn check_sync(&self) -> Result<(), String> {

@@ -1,8 +1,9 @@
 //! Output formats for `klamm consume`.
 
+use crate::cli::terminal;
 use klamm_core::client::TopicPartition;
 use klamm_core::wire::record::Record;
-use std::io::{self, BufWriter, Stdout, Write};
+use std::io::{self, BufWriter, IsTerminal as _, Stdout, Write};
 
 /// What a printed record looks like.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,30 +31,20 @@ pub(super) enum Part {
 
 impl Shape {
     /// `value`, `json`, or a pattern. A pattern without a line break at its end gets one.
-    pub(super) fn parse(text: &str) -> Self {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         match text {
-            "value" => Self::Value,
-            "json" => Self::Json,
-            pattern => Self::Pattern(parts(pattern)),
+            "value" => Ok(Self::Value),
+            "json" => Ok(Self::Json),
+            pattern => parts(pattern).map(Self::Pattern),
         }
-    }
-
-    /// The first `%` and letter in a pattern that is no placeholder.
-    pub(super) fn unknown_placeholder(&self) -> Option<&str> {
-        let Self::Pattern(parts) = self else { return None };
-        let mut texts = parts.iter().filter_map(|part| if let Part::Text(text) = part { Some(text) } else { None });
-        texts.find_map(|text| {
-            text.match_indices('%').find_map(|(at, _)| text.get(at..at + 2).filter(|it| it.as_bytes()[1].is_ascii_alphabetic()))
-        })
     }
 }
 
-fn parts(pattern: &str) -> Vec<Part> {
-    let mut parts = Vec::new();
-    let mut text = String::new();
-    let mut chars = pattern.chars();
+fn parts(pattern: &str) -> Result<Vec<Part>, String> {
+    let (mut parts, mut chars) = (Vec::new(), pattern.chars().peekable());
     while let Some(c) = chars.next() {
-        let part = match (c, if c == '%' || c == '\\' { chars.clone().next() } else { None }) {
+        let next = chars.next_if(|next| (c == '%' && !next.is_whitespace()) || c == '\\');
+        let part = match (c, next) {
             ('%', Some('t')) => Part::Topic,
             ('%', Some('p')) => Part::Partition,
             ('%', Some('o')) => Part::Offset,
@@ -61,31 +52,24 @@ fn parts(pattern: &str) -> Vec<Part> {
             ('%', Some('k')) => Part::Key,
             ('%', Some('h')) => Part::Headers,
             ('%', Some('v' | 's')) => Part::Value,
-            ('\\', Some(escaped @ ('n' | 't' | '\\'))) => {
-                text.push(match escaped {
-                    'n' => '\n',
-                    't' => '\t',
-                    other => other,
-                });
-                chars.next();
-                continue;
-            }
-            (other, _) => {
-                text.push(other);
-                continue;
-            }
+            ('\\', Some('n')) => Part::Text("\n".to_owned()),
+            ('\\', Some('r')) => Part::Text("\r".to_owned()),
+            ('\\', Some('t')) => Part::Text("\t".to_owned()),
+            ('%', Some('%')) | ('\\', Some('\\')) | (_, None) => Part::Text(c.to_string()),
+            (_, Some(next)) => return Err(format!("`{c}{next}` is not a placeholder; --help lists them, and `{c}{c}` prints `{c}`")),
         };
-        chars.next();
-        if !text.is_empty() {
-            parts.push(Part::Text(std::mem::take(&mut text)));
+        match (parts.last_mut(), part) {
+            (Some(Part::Text(text)), Part::Text(more)) => text.push_str(&more),
+            (_, part) => parts.push(part),
         }
-        parts.push(part);
     }
-    if !text.ends_with('\n') {
-        text.push('\n');
+    if parts.iter().all(|part| matches!(part, Part::Text(_))) {
+        return Err("expected value, json, or a pattern with a placeholder such as %v".to_owned());
     }
-    parts.push(Part::Text(text));
-    parts
+    if !matches!(parts.last(), Some(Part::Text(text)) if text.ends_with('\n')) {
+        parts.push(Part::Text("\n".to_owned()));
+    }
+    Ok(parts)
 }
 
 /// Prints records to standard output.
@@ -93,12 +77,13 @@ fn parts(pattern: &str) -> Vec<Part> {
 pub(super) struct Printer {
     shape: Shape,
     out: BufWriter<Stdout>,
+    is_terminal: bool,
     printed: u64,
 }
 
 impl Printer {
     pub(super) fn new(shape: Shape) -> Self {
-        Self { shape, out: BufWriter::with_capacity(64 << 10, io::stdout()), printed: 0 }
+        Self { shape, out: BufWriter::with_capacity(64 << 10, io::stdout()), is_terminal: io::stdout().is_terminal(), printed: 0 }
     }
 
     pub(super) fn printed(&self) -> u64 {
@@ -107,7 +92,7 @@ impl Printer {
 
     pub(super) fn print(&mut self, part: &TopicPartition, record: &Record) -> Result<(), String> {
         self.printed += 1;
-        write(&mut self.out, &self.shape, part, record).map_err(failed)
+        write(&mut self.out, self.is_terminal, &self.shape, part, record).map_err(failed)
     }
 
     pub(super) fn flush(&mut self) -> Result<(), String> {
@@ -125,29 +110,30 @@ fn failed(error: io::Error) -> String {
     format!("cannot write to standard output: {error}")
 }
 
-fn write(out: &mut impl Write, shape: &Shape, part: &TopicPartition, record: &Record) -> io::Result<()> {
-    let key = record.payload.key.as_deref();
-    let value = record.payload.value.as_deref();
+fn write<W: Write>(out: &mut W, is_terminal: bool, shape: &Shape, part: &TopicPartition, record: &Record) -> io::Result<()> {
+    let field = |out: &mut W, bytes: Option<&[u8]>| match bytes {
+        Some(bytes) if is_terminal => out.write_all(terminal::escape(bytes).as_bytes()),
+        Some(bytes) => out.write_all(bytes),
+        None => Ok(()),
+    };
+    let (key, value) = (record.payload.key.as_deref(), record.payload.value.as_deref());
     match shape {
-        Shape::Value => {
-            out.write_all(value.unwrap_or_default())?;
-            out.write_all(b"\n")
-        }
-        Shape::Json => writeln!(out, "{}", crate::cli::record_json::write(part, record)),
+        Shape::Value => field(out, value).and_then(|()| out.write_all(b"\n")),
+        Shape::Json => field(out, Some(format!("{}\n", crate::cli::record_json::write(part, record)).as_bytes())),
         Shape::Pattern(parts) => parts.iter().try_for_each(|piece| match piece {
             Part::Text(text) => out.write_all(text.as_bytes()),
-            Part::Topic => out.write_all(part.topic.as_bytes()),
+            Part::Topic => field(out, Some(part.topic.as_bytes())),
             Part::Partition => write!(out, "{}", part.partition),
             Part::Offset => write!(out, "{}", record.offset),
             Part::Time => write!(out, "{}", record.timestamp.0),
-            Part::Key => out.write_all(key.unwrap_or_default()),
+            Part::Key => field(out, key),
             Part::Headers => record.payload.headers.iter().enumerate().try_for_each(|(at, header)| {
                 let separator: &[u8] = if at == 0 { b"" } else { b"," };
                 [separator, &header.name, b"=", header.value.as_deref().unwrap_or_default()]
-                    .iter()
-                    .try_for_each(|piece| out.write_all(piece))
+                    .into_iter()
+                    .try_for_each(|piece| field(out, Some(piece)))
             }),
-            Part::Value => out.write_all(value.unwrap_or_default()),
+            Part::Value => field(out, value),
         }),
     }
 }
@@ -164,7 +150,7 @@ mod tests {
         let payload = Payload { key: Some(Bytes::from_static(b"k")), value: Some(Bytes::from_static(b"a \"b\"")), headers: Vec::new() };
         let record = Record { offset: Offset(7), timestamp: Timestamp(1000), payload };
         let mut out = Vec::new();
-        write(&mut out, &Shape::parse(format), &TopicPartition::new("words", 3), &record).expect("memory takes everything");
+        write(&mut out, false, &Shape::parse(format).unwrap(), &TopicPartition::new("words", 3), &record).expect("memory takes everything");
         assert_eq!(String::from_utf8_lossy(&out), want, "{format}");
     }
 
@@ -175,12 +161,13 @@ mod tests {
         check("%t[%p]@%o %T %k=%v", "words[3]@7 1000 k=a \"b\"\n");
         check("%k\\t%v\\n", "k\ta \"b\"\n");
         check("%s", "a \"b\"\n");
-        check("100%", "100%\n");
+        check("%o% %%v %p%", "7% %v 3%\n");
     }
 
     #[test]
-    fn only_a_letter_after_a_percent_sign_is_an_unknown_placeholder() {
-        assert_eq!(Shape::parse("%k 5% %é %z %v").unknown_placeholder(), Some("%z"));
-        assert_eq!(Shape::parse("%k 5% %é %v%").unknown_placeholder(), None);
+    fn a_format_that_is_not_understood_is_an_error() {
+        for format in ["%k %z", "%10s", "%{key}", "%v\\x00", "jsno", "JSON", "{key}", ""] {
+            assert!(Shape::parse(format).is_err(), "{format}");
+        }
     }
 }

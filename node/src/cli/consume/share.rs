@@ -45,6 +45,8 @@ impl Consume {
             ("--from-beginning", set("share.auto.offset.reset=earliest"))
         } else if self.read_committed {
             ("--read-committed", set("share.isolation.level=read_committed"))
+        } else if self.read_uncommitted {
+            ("--read-uncommitted", set("share.isolation.level=read_uncommitted"))
         } else if self.exit_at_end {
             ("--exit-at-end", "other members may release records at any time; use --count".to_owned())
         } else if self.instance.is_some() {
@@ -87,7 +89,7 @@ async fn next_deliveries(client: &mut Client<ShareConsumer>) -> Result<Vec<Deliv
                 };
                 return Err(refusal("cannot consume with the share group", error, detail));
             }
-            other @ (Event::Acknowledged { .. } | Event::Corrupt { .. } | Event::Closed | _) => warn(&other),
+            other @ (Event::Acknowledged { .. } | Event::Corrupt { .. } | Event::Closed) => warn(&other),
         }
     }
 }

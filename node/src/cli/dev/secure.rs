@@ -30,6 +30,11 @@ impl Files {
         dir.join(FOLDER).exists()
     }
 
+    /// Whether this entry of `dir` was made by [`open`](Self::open).
+    pub(super) fn is_own_folder(dir: &Path, name: &str) -> bool {
+        (name == FOLDER && dir.join(FOLDER).join("node.password").exists()) || name.strip_suffix(".tmp") == Some(FOLDER)
+    }
+
     /// Creates the keys and passwords unless they exist.
     pub(super) fn open(dir: &Path) -> Result<Self, String> {
         let failed = |error: io::Error| format!("cannot use {}: {error}", dir.join(FOLDER).display());

@@ -20,6 +20,9 @@ pub(super) struct Config {
     /// Remove a config; may be repeated
     #[arg(long, value_name = "KEY", conflicts_with = "json")]
     unset: Vec<String>,
+    /// Also remove keys that the broker does not know
+    #[arg(long, requires = "unset")]
+    force: bool,
     #[command(flatten)]
     output: Output,
 }
@@ -28,6 +31,7 @@ impl Config {
     pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
         let changes = configs::changes(&self.set, &self.unset)?;
         if !changes.is_empty() {
+            configs::check_keys(admin, None, (GROUP, &self.group), &changes[self.set.len()..], |_| self.force).await?;
             configs::alter(admin, None, GROUP, std::slice::from_ref(&self.group), &changes).await?;
             outln!("configured {}", printable(&self.group));
             return Ok(());

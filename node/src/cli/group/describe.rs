@@ -1,8 +1,9 @@
 //! `klamm group describe`: a group's members, offsets and lag, whichever protocol it has.
 
+use super::lag::{self, Progress};
 use super::share::{self, ShareGroup};
 use crate::cli::ask::{REACH_TIMEOUT, accept, briefly, refusal};
-use crate::cli::offsets::{self, Offsets};
+use crate::cli::offsets::Offsets;
 use crate::cli::output::{Output, Table, outln, printable};
 use crate::client::admin::{Admin, unexpected_response};
 use crate::lag::owners;
@@ -131,25 +132,40 @@ pub(super) async fn members(admin: &mut Admin, name: &str) -> Result<Option<usiz
     })
 }
 
+/// Completes what the coordinator has answered, if it is a share group.
+async fn with_progress(
+    admin: &mut Admin,
+    name: &str,
+    (at, outcome, committed): (&Address, Outcome, Offsets),
+) -> Result<(Described, Progress), String> {
+    let is_missing = matches!(outcome, Err((ErrorCode::GROUP_ID_NOT_FOUND, _)));
+    if is_missing && let Some(ShareGroup { state, members, assignor, owners, starts, lags }) = share::find(admin, at, name).await? {
+        let progress = Progress { committed: starts, owners: owners.clone(), reported: lags };
+        return Ok((Described { state, members, assignor, owners }, progress));
+    }
+    let group = outcome.map_err(|(code, message)| refusal(&format!("`{name}`"), code, message.as_deref()))?;
+    let progress = Progress { committed, owners: group.owners.clone(), reported: BTreeMap::new() };
+    Ok((group, progress))
+}
+
+/// The progress of a group whose coordinator is known.
+pub(super) async fn progress(admin: &mut Admin, at: &Address, name: &str) -> Result<Progress, String> {
+    let outcome = ask_coordinator(admin, at, name).await?;
+    let offsets = if outcome.is_ok() { committed(admin, at, name).await? } else { Offsets::new() };
+    Ok(with_progress(admin, name, (at, outcome, offsets)).await?.1)
+}
+
 pub(super) async fn describe(admin: &mut Admin, name: &str, output: Output) -> Result<(), String> {
     let (at, outcome, committed) = read(admin, name).await?;
-    let is_missing = matches!(outcome, Err((ErrorCode::GROUP_ID_NOT_FOUND, _)));
-    let (group, committed, lags) = match if is_missing { share::find(admin, &at, name).await? } else { None } {
-        Some(ShareGroup { state, members, assignor, owners, starts, lags }) => {
-            (Described { state, members, assignor, owners }, starts, lags)
-        }
-        None => (outcome.map_err(|(code, message)| refusal(&format!("`{name}`"), code, message.as_deref()))?, committed, BTreeMap::new()),
-    };
-    let parts = committed.keys().chain(group.owners.keys()).cloned().collect::<SortedSet<_>>().into_iter().collect::<Vec<_>>();
-    let (starts, ends) = offsets::known_bounds(admin, &parts).await?;
-    let (mut rows, mut total, mut deleted) = (Vec::new(), 0, Vec::new());
-    for part in &parts {
+    let (group, progress) = with_progress(admin, name, (&at, outcome, committed)).await?;
+    let bounds = lag::bounds(admin, std::iter::once(&progress)).await?;
+    let (lags, (starts, ends)) = (progress.lags(&bounds), &bounds);
+    let (mut rows, mut deleted) = (Vec::new(), Vec::new());
+    for (part, lag) in &lags {
         let end = ends.get(part);
         let start = starts.get(part).copied().unwrap_or(Offset::ZERO);
-        let at = committed.get(part);
-        let lag = at.zip(end).map(|(at, end)| end.since(start.max(*at)).clamp(0, lags.get(part).copied().unwrap_or(i64::MAX)));
+        let at = progress.committed.get(part);
         deleted.extend(at.filter(|at| **at < start).map(|at| (part, start.since(*at), start)));
-        total += lag.unwrap_or(0);
         rows.push([
             json!(&*part.topic),
             json!(part.partition.0),
@@ -161,10 +177,13 @@ pub(super) async fn describe(admin: &mut Admin, name: &str, output: Output) -> R
     }
     let table = Table::new(["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"], rows);
     let Described { state, members, assignor, .. } = group;
+    let is_known = lags.values().any(Option::is_some) || (lags.is_empty() && members == 0);
+    let total = is_known.then(|| lags.values().flatten().sum::<i64>());
     if output.json {
         let object = json!({
             "group": name, "state": state, "members": members, "assignor": assignor, "coordinator": at.to_string(),
-            "partitions": table.to_json(), "total_lag": total, "deleted_unread": deleted.iter().map(|(_, count, _)| count).sum::<i64>(),
+            "partitions": table.to_json(), "total_lag": total,
+            "deleted_unread": deleted.iter().map(|(_, count, _)| count).sum::<i64>(),
         });
         outln!("{object}");
         return Ok(());
@@ -172,7 +191,11 @@ pub(super) async fn describe(admin: &mut Admin, name: &str, output: Output) -> R
     let assignor = if assignor.is_empty() { "-".to_owned() } else { printable(&assignor) };
     outln!("{}: {state}, {members} member(s), assignor {assignor}, coordinator {at}", printable(name));
     table.print();
-    outln!("total lag: {total}{}", if ends.len() < parts.len() { ", without the partitions whose end is unknown" } else { "" });
+    match total {
+        None => outln!("total lag: unknown"),
+        Some(total) if lags.values().any(Option::is_none) => outln!("total lag: {total}, without the partitions whose end is unknown"),
+        Some(total) => outln!("total lag: {total}"),
+    }
     for (part, count, start) in deleted {
         outln!("{part}: {count} records were deleted before the group consumed them; the log start offset is {start}");
     }

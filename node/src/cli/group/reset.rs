@@ -1,10 +1,13 @@
 //! `klamm group reset` and `delete-offsets`: change the committed offsets of a group.
 
 use super::describe::{committed, members};
-use super::share;
+use super::{file, share};
 use crate::cli::ask::{accept, group_id};
-use crate::cli::offsets::{self, Offsets};
+use crate::cli::confirm::{Confirm, records};
+use crate::cli::offsets::{self, Bounds, Offsets};
 use crate::cli::output::{Table, outln, printable};
+use crate::cli::position::{self, Position};
+use crate::cli::{time, undated};
 use crate::client::admin::{Admin, unexpected_response};
 use clap::{ArgGroup, Args};
 use klamm_core::client::TopicPartition;
@@ -15,11 +18,11 @@ use klamm_core::id::{Offset, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use klamm_core::wire::api::offset_delete::{OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
-use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use serde_json::json;
+use std::path::PathBuf;
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("position").required(true))]
+#[command(group = ArgGroup::new("position").required(true), after_help = position::HELP)]
 pub(super) struct Reset {
     /// Group id
     #[arg(value_parser = group_id)]
@@ -30,101 +33,131 @@ pub(super) struct Reset {
     /// All partitions for which the group has an offset
     #[arg(long, conflicts_with_all = ["places", "to_group", "to_file"])]
     all_topics: bool,
-    /// New position: earliest, latest, an offset, -N for N offsets before the end, or a time such as 2026-11-23T08:00:00Z or -1h
-    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, group = "position")]
-    to: Option<String>,
+    /// New position
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = position::parse, group = "position")]
+    to: Option<Position>,
     /// Copy the offsets of this group
     #[arg(long, value_name = "GROUP", value_parser = group_id, group = "position")]
     to_group: Option<String>,
-    /// Restore the offsets in a file that `klamm group describe --json` has printed
+    /// Restore the offsets in a file that `klamm group describe --json` or `kafka-consumer-groups --export` has printed
     #[arg(long, value_name = "FILE", group = "position")]
     to_file: Option<PathBuf>,
     /// If the group does not exist, create a share group instead of a consumer group
     #[arg(long)]
     share: bool,
-    /// Show the new offsets without committing them
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    confirm: Confirm,
+}
+
+/// A group before its offsets change.
+pub(super) struct State {
+    at: Address,
+    pub(super) offsets: Offsets,
+    /// `None` if there is no such group.
+    pub(super) members: Option<usize>,
+    is_share_group: bool,
+}
+
+impl State {
+    pub(super) async fn read(admin: &mut Admin, name: &str) -> Result<Self, String> {
+        let at = admin.coordinator(name).await?;
+        if let Some(group) = share::find(admin, &at, name).await? {
+            return Ok(Self { at, offsets: group.starts, members: Some(group.members), is_share_group: true });
+        }
+        Ok(Self { offsets: committed(admin, &at, name).await?, members: members(admin, name).await?, at, is_share_group: false })
+    }
 }
 
 impl Reset {
     pub(super) async fn run(&self, admin: &mut Admin) -> Result<(), String> {
-        let (name, at) = (&self.group, admin.coordinator(&self.group).await?);
-        let (old, members, is_share_group) = match share::find(admin, &at, name).await? {
-            Some(group) => (group.starts, Some(group.members), true),
-            None => match (committed(admin, &at, name).await?, members(admin, name).await?) {
-                (_, Some(_)) if self.share => return Err(format!("`{}` is not a share group", printable(name))),
-                (old, members) => (old, members, self.share),
-            },
-        };
-        if let Some(count @ 1..) = members {
-            return Err(format!("cannot reset `{}`: it has {count} member(s); stop the group's consumers first", printable(name)));
+        let (name, shown) = (&self.group, printable(&self.group));
+        let State { at, offsets: old, members, is_share_group } = State::read(admin, name).await?;
+        match members {
+            Some(_) if self.share && !is_share_group => return Err(format!("`{shown}` is not a share group")),
+            Some(count @ 1..) => return Err(format!("cannot reset `{shown}`: it has {count} member(s); stop the group's consumers first")),
+            Some(0) | None => {}
         }
-        let wanted = self.wanted(admin, &old).await?;
+        let (wanted, (starts, _)) = self.wanted(admin, &old).await?;
         if wanted.is_empty() {
             return Err("no offsets match; check the names with `klamm group list` and `klamm group describe`".to_owned());
         }
         if members.is_none() {
             let kind = if self.share { "a share group" } else { "a consumer group (`--share` creates a share group)" };
-            eprintln!("klamm: warning: there is no group `{}`; the reset creates it as {kind}", printable(name));
+            eprintln!("klamm: warning: there is no group `{shown}`; the reset creates it as {kind}");
         }
-        match (self.dry_run, is_share_group) {
-            (true, _) => {}
-            (false, true) => share::reset(admin, &at, name, &wanted).await?,
-            (false, false) => commit(admin, &at, name, &wanted).await?,
+        // An existing group has yet to read a partition for which it has no offset.
+        let next = |part, start| old.get(part).map(|old| *old.max(start)).or(members.map(|_| *start));
+        let unread = starts.iter().filter_map(|(part, start)| Some((part.clone(), next(part, start)?))).collect();
+        let skipped = offsets::distance(&unread, &wanted);
+        let loss = format!("{shown}: this skips {} that the group has not consumed", records(Some(skipped)));
+        match (self.confirm.approve((skipped > 0).then_some(loss).as_slice())?, is_share_group || self.share) {
+            (false, _) => {}
+            (true, true) => share::reset(admin, &at, name, &wanted).await?,
+            (true, false) => commit(admin, &at, name, &wanted).await?,
         }
         let rows = wanted
             .iter()
             .map(|(part, offset)| [json!(&*part.topic), json!(part.partition.0), json!(offset.0), json!(old.get(part).map(|old| old.0))]);
-        Table::new(["TOPIC", "PARTITION", if self.dry_run { "NEW OFFSET (DRY RUN)" } else { "NEW OFFSET" }, "OLD OFFSET"], rows).print();
+        let heading = if self.confirm.dry_run { "NEW OFFSET (DRY RUN)" } else { "NEW OFFSET" };
+        Table::new(["TOPIC", "PARTITION", heading, "OLD OFFSET"], rows).print();
         Ok(())
     }
 
-    async fn wanted(&self, admin: &mut Admin, old: &Offsets) -> Result<Offsets, String> {
+    /// The new offsets, and the bounds of their logs.
+    async fn wanted(&self, admin: &mut Admin, old: &Offsets) -> Result<(Offsets, Bounds), String> {
         let named = offsets::partitions_of_all(admin, &self.places).await?;
-        let mut copied = match (&self.to, &self.to_group, &self.to_file) {
+        let mut copied = match (self.to, &self.to_group, &self.to_file) {
             (Some(to), ..) => {
                 let parts = if self.all_topics { old.keys().cloned().collect() } else { Vec::from_iter(named) };
                 let bounds = offsets::bounds(admin, &parts).await?;
-                return offsets::read_positions(admin, &bounds, "--to", to).await;
+                return Ok((at_position(admin, &bounds, old, to).await?, bounds));
             }
-            (_, Some(other), _) => {
-                let at = admin.coordinator(other).await?;
-                match share::find(admin, &at, other).await? {
-                    Some(group) => group.starts,
-                    None => committed(admin, &at, other).await?,
-                }
-            }
-            (.., Some(file)) => read_file(file)?,
+            (_, Some(other), _) => State::read(admin, other).await?.offsets,
+            (.., Some(path)) => file::read(path, &self.group)?,
             (None, None, None) => unreachable!("one of the options is required"),
         };
         copied.retain(|part, _| self.places.is_empty() || named.contains(part));
-        let (starts, ends) = offsets::bounds(admin, &Vec::from_iter(copied.keys().cloned())).await?;
-        for (part, offset) in copied.iter().filter(|(part, offset)| !(starts[*part]..=ends[*part]).contains(offset)) {
-            eprintln!("klamm: warning: {part}: offset {offset} is outside the log, so consumers will follow `auto.offset.reset`");
-        }
-        Ok(copied)
+        let bounds = offsets::bounds(admin, &Vec::from_iter(copied.keys().cloned())).await?;
+        offsets::clamp(&mut copied, &bounds);
+        Ok((copied, bounds))
     }
 }
 
-fn read_file(path: &Path) -> Result<Offsets, String> {
-    let text = crate::config::encoding::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let offset = |row: &Value| {
-        let part = TopicPartition::new(row["topic"].as_str()?, i32::try_from(row["partition"].as_i64()?).ok()?);
-        Some((part, Offset(row["committed"].as_i64().filter(|offset| *offset >= 0)?)))
-    };
-    let group: Value = serde_json::from_str(&text).map_err(|error| format!("{} is not JSON: {error}", path.display()))?;
-    let rows = group["partitions"].as_array().map(|rows| rows.iter().filter(|row| row.get("committed") != Some(&Value::Null)));
-    rows.and_then(|rows| rows.map(offset).collect())
-        .ok_or_else(|| format!("{}: expected `partitions`, each with `topic`, `partition` and `committed`", path.display()))
+async fn at_position(admin: &mut Admin, bounds: &Bounds, old: &Offsets, position: Position) -> Result<Offsets, String> {
+    let (starts, ends) = bounds;
+    let position = offsets::settle(position, ends)?;
+    let mut wanted = offsets::resolve(admin, bounds, Some(old), position).await?;
+    offsets::clamp(&mut wanted, bounds);
+    let Position::Time(time) = position else { return Ok(wanted) };
+    for (part, offset) in &wanted {
+        if let Some(old) = old.get(part)
+            && let Some(record) = undated::first(admin, part, starts[part].max(*old)..*offset).await?
+        {
+            return Err(format!(
+                "{part}: the group has not consumed the record at offset {}, whose timestamp {} does not tell its age; reset to an offset instead",
+                record.offset, record.timestamp.0
+            ));
+        }
+        if *offset == ends[part] {
+            eprintln!("klamm: warning: {part}: no record at or after {}; using the end offset {offset}", time::format(time));
+        }
+    }
+    Ok(wanted)
 }
 
-pub(super) async fn delete_offsets(admin: &mut Admin, group: &str, places: &[String]) -> Result<(), String> {
-    let (at, parts) = (admin.coordinator(group).await?, Vec::from_iter(offsets::partitions_of_all(admin, places).await?));
-    if share::find(admin, &at, group).await?.is_some() {
+pub(super) async fn delete_offsets(admin: &mut Admin, group: &str, places: &[String], confirm: Confirm) -> Result<(), String> {
+    let parts = Vec::from_iter(offsets::partitions_of_all(admin, places).await?);
+    let State { at, offsets: old, is_share_group, .. } = State::read(admin, group).await?;
+    if is_share_group && places.iter().any(|place| place.contains(':')) {
+        return Err(format!("`{group}` is a share group, whose offsets can be deleted only for whole topics"));
+    }
+    let count = parts.iter().filter(|part| old.contains_key(part)).count();
+    if !confirm.approve(&[format!("{}: this deletes its offsets in {count} partition(s)", printable(group))])? {
+        return Ok(());
+    }
+    if is_share_group {
         return share::delete_offsets(admin, &at, group, places).await;
     }
-    let old = committed(admin, &at, group).await?;
     let topics = parts.chunk_by(|a, b| a.topic == b.topic).map(|parts| OffsetDeleteRequestTopic {
         name: parts[0].topic.to_string(),
         partitions: parts.iter().map(|part| OffsetDeleteRequestPartition { partition_index: part.partition }).collect(),

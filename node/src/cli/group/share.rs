@@ -80,9 +80,6 @@ pub(super) async fn reset(admin: &mut Admin, at: &Address, name: &str, offsets: 
 }
 
 pub(super) async fn delete_offsets(admin: &mut Admin, at: &Address, name: &str, topics: &[String]) -> Result<(), String> {
-    if topics.iter().any(|topic| topic.contains(':')) {
-        return Err(format!("`{name}` is a share group, whose offsets can be deleted only for whole topics"));
-    }
     let topics = topics.iter().map(|topic| DeleteShareGroupOffsetsRequestTopic { topic_name: topic.clone() }).collect();
     let response = admin.send_to(at, DeleteShareGroupOffsetsRequest { group_id: name.to_owned(), topics }.into(), 0).await?;
     let Response::DeleteShareGroupOffsets(response) = response else { return Err(unexpected_response(&response)) };

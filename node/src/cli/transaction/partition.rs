@@ -1,6 +1,8 @@
 //! The transactions of one partition, through its leader (KIP-664).
 
 use crate::cli::ask::{accept, leader};
+use crate::cli::confirm::{Confirm, records};
+use crate::cli::offsets;
 use crate::cli::output::{Output, Table, outln, printable};
 use crate::cli::time;
 use crate::client::admin::{Admin, unexpected_response};
@@ -46,7 +48,13 @@ pub(super) async fn describe(admin: &mut Admin, part: &TopicPartition, output: O
 }
 
 /// Writes an abort marker for the transaction that begins at `start`.
-pub(super) async fn abort(admin: &mut Admin, part: &TopicPartition, start: Offset, is_forced: bool) -> Result<(), String> {
+pub(super) async fn abort(
+    admin: &mut Admin,
+    part: &TopicPartition,
+    start: Offset,
+    is_forced: bool,
+    confirm: Confirm,
+) -> Result<(), String> {
     let (at, producers) = producers(admin, part).await?;
     let Some(producer) = producers.iter().find(|producer| producer.current_txn_start_offset == start) else {
         let command = format!("klamm transaction producers {}:{}", part.topic, part.partition);
@@ -57,6 +65,10 @@ pub(super) async fn abort(admin: &mut Admin, part: &TopicPartition, start: Offse
         return Err(format!(
             "{part}: the transaction at offset {start} does not hang: it belongs to `{id}`; abort that transactional id to end it in all partitions"
         ));
+    }
+    let ends = offsets::ends(admin, std::slice::from_ref(part), false).await.unwrap_or_default();
+    if !confirm.approve(&[format!("{part}: this aborts {}", records(ends.get(part).map(|end| end.since(start))))])? {
+        return Ok(());
     }
     let epoch = i16::try_from(producer.producer_epoch).map_err(|_| format!("{part}: the broker returned an invalid producer epoch"))?;
     let marker = WritableTxnMarker {

@@ -6,6 +6,7 @@ mod series;
 
 pub(super) use pages::Pages;
 
+use super::http::Access;
 use super::http::metrics::{Family, Labels, Page};
 use klamm_core::broker::PushedMetrics;
 use klamm_core::collections::SortedMap;
@@ -47,7 +48,7 @@ pub(super) fn render(clients: &[PushedMetrics]) -> String {
     }
     page.add(&LEFT_OUT, &[("reason", "invalid")], invalid);
     page.add(&LEFT_OUT, &[("reason", "too_large")], too_large);
-    std::iter::once(page.answer().body).chain(families.into_values()).collect()
+    std::iter::once(page.answer(&Access::Unrestricted).body).chain(families.into_values()).collect()
 }
 
 fn read(client: &PushedMetrics, identity: Labels<'_>, work: &mut usize) -> Result<Vec<Series>, Unusable> {

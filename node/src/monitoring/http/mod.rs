@@ -2,16 +2,18 @@
 //!
 //! It needs real tokio, so it is behind the `http` feature and is not used in the simulator.
 
+mod access;
 pub mod metrics;
 pub(crate) mod protection;
+pub(crate) mod sender;
 
 pub use crate::security::http_client as client;
 use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
-use axum::extract::{DefaultBodyLimit, Extension};
-use axum::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE};
+use axum::extract::{DefaultBodyLimit, Extension, State};
+use axum::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, Uri};
-use axum::middleware::{Next, from_fn, map_response};
+use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Response};
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
@@ -27,8 +29,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
+pub use access::Access;
 pub use hyper::{Method, StatusCode};
 pub use protection::Protection;
+pub use sender::Sender;
 
 const LOG_TARGET: &str = "klamm::http";
 
@@ -83,6 +87,9 @@ impl Answer {
 impl IntoResponse for Answer {
     fn into_response(self) -> Response {
         let mut response = (self.status, [(CONTENT_TYPE, self.content_type)], self.body).into_response();
+        if self.status == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(r#"Basic realm="klamm", charset="UTF-8""#));
+        }
         response.extensions_mut().insert(MediaType(self.content_type));
         response
     }
@@ -92,10 +99,26 @@ impl IntoResponse for Answer {
 #[derive(Clone, Copy)]
 struct MediaType(&'static str);
 
+/// A site's verdict on the sender of a request.
+#[derive(Debug)]
+pub enum Admission {
+    /// Its login is valid.
+    LoggedIn(Access),
+    /// It has no login, or the site has not verified it.
+    Anonymous(Access),
+    /// Its login is wrong.
+    WrongLogin,
+}
+
 /// Who answers.
 pub trait Site: Send + Sync + 'static {
     /// Answers.
     fn answer(&self, request: &Request) -> impl Future<Output = Answer> + Send;
+
+    /// Decides what a sender may do who is not among the port's own users. Handlers get the [`Access`] as an extension of the request.
+    fn admit(&self, _: &Sender) -> impl Future<Output = Admission> + Send {
+        async { Admission::Anonymous(Access::Unrestricted) }
+    }
 
     /// Whose pages may ask, besides those that come from here (`Access-Control-Allow-Origin`).
     fn allowed_origin(&self) -> Option<&str> {
@@ -128,12 +151,8 @@ pub async fn serve_protected(listener: TcpListener, site: Arc<impl Site>, protec
         response.headers_mut().extend(origin.clone().map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)));
         async { response }
     });
-    let guard = protection.clone();
-    let require_login = from_fn(move |Extension(ip): Extension<IpAddr>, request: axum::extract::Request, next: Next| {
-        let refusal = guard.refusal(&request, ip);
-        async move { if let Some(refusal) = refusal { refusal.await } else { next.run(request).await } }
-    });
-    let router = site.router().layer(DefaultBodyLimit::max(BODY_BYTES_MAX)).layer(require_login).layer(allow_origin);
+    let admission = from_fn_with_state((Arc::clone(&site), protection.clone()), admit);
+    let router = site.router().layer(DefaultBodyLimit::max(BODY_BYTES_MAX)).layer(admission).layer(allow_origin);
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let slot = slots.clone().acquire_owned().await.expect("it is never closed");
@@ -150,14 +169,30 @@ pub async fn serve_protected(listener: TcpListener, site: Arc<impl Site>, protec
             match protection.tls() {
                 None => connection(stream, ip, router).await,
                 Some(tls) => {
-                    if let Some(stream) = protection.handshake(tls, stream, ip).await {
-                        connection(stream, ip, router).await;
+                    if let Some((stream, distrust)) = protection.handshake(tls, stream, ip).await {
+                        tokio::select! {
+                            biased;
+                            why = distrust.wait() => warn!(target: LOG_TARGET, %ip, "closed an HTTP connection: {why}"),
+                            () = connection(stream, ip, router) => {}
+                        }
                     }
                 }
             }
             drop(slot);
         });
     }
+}
+
+async fn admit<S: Site>(
+    State((site, protection)): State<(Arc<S>, Protection)>,
+    Extension(ip): Extension<IpAddr>,
+    request: axum::extract::Request,
+    next: Next,
+) -> Result<Response, Answer> {
+    let (mut head, body) = request.into_parts();
+    let access = protection.admit(&*site, &head, ip).await?;
+    head.extensions.insert(access);
+    Ok(next.run(axum::extract::Request::from_parts(head, body)).await)
 }
 
 async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin, ip: IpAddr, router: Router) {
@@ -187,9 +222,9 @@ pub(crate) async fn forward(router: Router, request: axum::extract::Request) -> 
     response
 }
 
-/// Implements [`Site::answer`] for a site that has its own router.
+/// Implements [`Site::answer`] for a site that has its own router. The caller is in this process, so no ACL applies.
 pub(crate) async fn answer_with(router: Router, request: &Request) -> Answer {
-    let builder = axum::http::Request::builder().method(&request.method).uri(&request.path);
+    let builder = axum::http::Request::builder().method(&request.method).uri(&request.path).extension(Access::Unrestricted);
     let Ok(request) = builder.body(Body::from(request.body.clone())) else {
         return Answer::text(StatusCode::BAD_REQUEST, "invalid path\n");
     };

@@ -1,17 +1,16 @@
-//! TLS and basic authentication (RFC 7617) for an HTTP port.
+//! TLS for an HTTP port, and the admission of each request.
 
-use super::{Answer, StatusCode};
+use super::sender::{Login, Sender};
+use super::{Access, Admission, Answer, Site};
 use crate::config::Config;
 use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
+use crate::security::Distrust;
 use crate::security::audit::Refusals;
 use crate::security::tls::Tls;
+use crate::sys::host::kernel_host_name;
 use crate::sys::net::encrypted::{Socket, Stream};
-use axum::http::Request;
-use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
-use axum::response::{IntoResponse as _, Response};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use axum::http::request::Parts;
 use klamm_core::security::Secret;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
@@ -21,7 +20,7 @@ use tokio::net::TcpStream;
 
 /// The name of the HTTP port in settings, logs and metrics.
 pub(crate) const LISTENER: &str = "HTTP";
-/// The health checks. Load balancers have no credentials. `/safe-to-stop` is not among them: it visits every replica, and names one.
+/// The health checks. Load balancers have no credentials. `/safe-to-stop` is not among them: it visits every replica.
 const OPEN_PATHS: [&str; 5] = ["/healthz", "/readyz", "/serving", "/burrow/admin", "/burrow/admin/ready"];
 /// Slows down the guessing of passwords.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
@@ -35,6 +34,8 @@ struct Guards {
     tls: Option<Tls>,
     /// The hash of each `name:password`.
     logins: Vec<Secret>,
+    /// The host names of the node.
+    hosts: Vec<String>,
     refusals: Refusals,
 }
 
@@ -49,13 +50,20 @@ impl Protection {
         // As on a SASL_SSL listener, only the port's own `ssl.client.auth` applies.
         let tls = global.text("http.ssl.enable").eq_ignore_ascii_case("true").then(|| Tls::of_listener(&scope, Protocol::SaslSsl, usage));
         let logins = crate::config::http_logins(&config.given)?;
-        Ok(Self::new(tls.transpose().map_err(|why| format!("`http.ssl.enable`: {why}"))?, &logins))
+        let tls = tls.transpose().map_err(|why| format!("`http.ssl.enable`: {why}"))?;
+        let advertised = config.listeners.advertised.iter().chain(&config.listeners.advertised_controllers).map(|it| it.host.clone());
+        let listen = config.http.iter().filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()));
+        Ok(Self::with_hosts(tls, &logins, advertised.chain(listen).chain([kernel_host_name()]).collect()))
     }
 
     /// Each login is `name:password`.
     pub(crate) fn new(tls: Option<Tls>, logins: &[&str]) -> Self {
+        Self::with_hosts(tls, logins, Vec::new())
+    }
+
+    fn with_hosts(tls: Option<Tls>, logins: &[&str], hosts: Vec<String>) -> Self {
         let logins = logins.iter().map(|login| Secret::new(*login).digest()).collect();
-        Self(Arc::new(AssertUnwindSafe(Guards { tls, logins, refusals: Refusals::default() })))
+        Self(Arc::new(AssertUnwindSafe(Guards { tls, logins, hosts, refusals: Refusals::default() })))
     }
 
     /// `http` or `https`.
@@ -74,30 +82,31 @@ impl Protection {
         self.0.tls.as_ref()
     }
 
-    pub(super) async fn handshake(&self, tls: &Tls, stream: TcpStream, ip: IpAddr) -> Option<Stream> {
+    pub(super) async fn handshake(&self, tls: &Tls, stream: TcpStream, ip: IpAddr) -> Option<(Stream, Distrust)> {
         tls.handshake(Socket::new(stream)).await.inspect_err(|error| self.0.refusals.handshake_failed(LISTENER, ip, error)).ok()
     }
 
-    /// The response to a request that may not pass.
-    pub(super) fn refusal<B>(&self, request: &Request<B>, ip: IpAddr) -> Option<impl Future<Output = Response> + use<B>> {
-        if !self.has_logins() || OPEN_PATHS.contains(&request.uri().path()) {
-            return None;
+    /// The permissions of a request, or the response if it may not pass.
+    pub(super) async fn admit(&self, site: &impl Site, head: &Parts, ip: IpAddr) -> Result<Access, Answer> {
+        if OPEN_PATHS.contains(&head.uri.path()) {
+            return Ok(Access::Nothing);
         }
-        let header = request.headers().get(AUTHORIZATION);
-        let encoded =
-            header.and_then(|header| header.to_str().ok()?.split_once(' ')).filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
-        let login = encoded.and_then(|(_, encoded)| STANDARD.decode(encoded.trim()).ok()).map(|login| Secret::new(login).digest());
-        if login.is_some_and(|login| self.0.logins.contains(&login)) {
-            return None;
+        let sender = Sender::of(&head.headers, ip, &self.0.hosts);
+        if let Some(Login::Password { user, password }) = &sender.login
+            && self.0.logins.contains(&Secret::new([user.as_bytes(), b":", password.expose()].concat()).digest())
+        {
+            return Ok(Access::Unrestricted);
+        }
+        match site.admit(&sender).await {
+            Admission::LoggedIn(access) => return Ok(access),
+            Admission::Anonymous(access) if !self.has_logins() => return Ok(access),
+            Admission::Anonymous(_) | Admission::WrongLogin => {}
         }
         // Browsers always ask without credentials first.
-        if header.is_some() {
+        if sender.login.is_some() {
             self.0.refusals.login_failed(LISTENER, ip);
         }
-        Some(async {
-            tokio::time::sleep(FAILURE_DELAY).await;
-            let challenge = [(WWW_AUTHENTICATE, r#"Basic realm="klamm", charset="UTF-8""#)];
-            (challenge, Answer::text(StatusCode::UNAUTHORIZED, "a user name and password are required\n")).into_response()
-        })
+        tokio::time::sleep(FAILURE_DELAY).await;
+        Err(Access::Nothing.refusal())
     }
 }

@@ -384,7 +384,7 @@ impl PartitionSeen {
             client_id,
             status: report.status.name(),
             committed: end.map(|commit| commit.offset.0),
-            lag: end.map(|_| report.current_lag),
+            lag: (end.is_some() || report.current_lag > 0).then_some(report.current_lag),
             deleted_unread,
             time_lag: report.time_lag.map(ShownTimeLag::new),
             complete: report.complete,

@@ -8,10 +8,11 @@ use super::answers::{
 use super::metrics;
 use super::routes::Call;
 use super::watch::Monitor;
-use crate::monitoring::http::{Answer, LIFE_MAX, Site as _, StatusCode};
+use crate::monitoring::http::{Access, Answer, LIFE_MAX, Site as _, StatusCode};
 use crate::telemetry::logging;
 use klamm_core::collections::SharedSort as _;
 use klamm_core::lag::{Cluster, Commit, GroupReport, Owner};
+use klamm_core::time::Timestamp;
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,18 +24,21 @@ const JSON: &str = "application/json";
 const HTML: &str = "text/html; charset=utf-8";
 /// The page for people: it asks for the rest itself.
 const PAGE: &str = include_str!("page.html");
+/// Replaces the cause of a failed poll, which can name a topic or a group.
+const HIDDEN_FAILURE: &str = "the cause needs Describe on the cluster";
 /// Curves of so many groups are given at once, those that are behind furthest.
 const CURVES_MAX: usize = 300;
 /// What modules there are of Burrow's kinds is fixed here, but for clusters.
 const MODULE: &str = "default";
 
 impl Monitor {
-    pub(super) fn page(&self, _: &Call) -> Answer {
-        Answer { status: StatusCode::OK, content_type: HTML, body: PAGE.to_owned() }
+    pub(super) fn page(&self, request: &Call) -> Answer {
+        let link = if request.access.is_anonymous() { r#"<a href="login">Log in</a>"# } else { "" };
+        Answer { status: StatusCode::OK, content_type: HTML, body: PAGE.replace("<!--login-->", link) }
     }
 
-    pub(super) fn metrics(&self, _: &Call) -> Answer {
-        metrics::page(self).answer()
+    pub(super) fn metrics(&self, request: &Call) -> Answer {
+        metrics::page(self).answer(&request.access)
     }
 
     pub(super) fn health(&self, _: &Call) -> Answer {
@@ -46,11 +50,11 @@ impl Monitor {
     }
 
     pub(super) fn all_groups(&self, request: &Call) -> Answer {
-        self.ok(request, "all groups returned", self.everything(GroupSeen::new))
+        self.ok(request, "all groups returned", self.everything(&request.access, GroupSeen::new))
     }
 
     pub(super) fn summaries(&self, request: &Call) -> Answer {
-        self.ok(request, "all groups returned", self.everything(GroupSummary::new))
+        self.ok(request, "all groups returned", self.everything(&request.access, GroupSummary::new))
     }
 
     pub(super) fn clusters(&self, request: &Call) -> Answer {
@@ -108,8 +112,10 @@ impl Monitor {
         self.ok(request, "cluster module detail returned", Module { module })
     }
 
-    pub(super) fn topics(&self, request @ Call { cluster, .. }: &Call) -> Answer {
-        let topics = self.seen(cluster).map(|seen| seen.cluster.topics().map(ToString::to_string).collect());
+    pub(super) fn topics(&self, request @ Call { cluster, access, .. }: &Call) -> Answer {
+        let topics = self
+            .seen(cluster)
+            .map(|seen| seen.cluster.topics().filter(|topic| access.sees_topic(topic)).map(ToString::to_string).collect());
         match topics {
             Some(topics) => self.ok(request, "topic list returned", Topics { topics }),
             None => self.not_found(request, "cluster not found"),
@@ -125,7 +131,8 @@ impl Monitor {
     }
 
     pub(super) fn consumers_of(&self, request @ Call { cluster, topic, .. }: &Call) -> Answer {
-        let consumers = self.seen(cluster).map(|seen| seen.cluster.groups_of(topic).map(str::to_owned).collect());
+        let is_visible = |group: &&str| request.access.sees_group(group);
+        let consumers = self.seen(cluster).map(|seen| seen.cluster.groups_of(topic).filter(is_visible).map(str::to_owned).collect());
         match consumers {
             Some(consumers) => self.ok(request, "consumers of topic returned", Consumers { consumers }),
             None => self.not_found(request, "cluster not found"),
@@ -133,7 +140,10 @@ impl Monitor {
     }
 
     pub(super) fn consumers(&self, request @ Call { cluster, .. }: &Call) -> Answer {
-        let consumers = self.seen(cluster).map(|seen| seen.cluster.groups().map(str::to_owned).collect());
+        let consumers = self.seen(cluster).map(|seen| {
+            let overdue = seen.cluster.silent_groups().filter(|group| seen.cluster.established_report(group, self.now()).is_some());
+            seen.cluster.groups().chain(overdue).filter(|group| request.access.sees_group(group)).map(str::to_owned).collect()
+        });
         match consumers {
             Some(consumers) => self.ok(request, "consumer list returned", Consumers { consumers }),
             None => self.not_found(request, "cluster not found"),
@@ -141,10 +151,10 @@ impl Monitor {
     }
 
     pub(super) fn detail(&self, request @ Call { cluster, group, .. }: &Call) -> Answer {
-        let Some(report) = self.seen(cluster).and_then(|seen| seen.cluster.report(group, self.now())) else {
+        let Some(report) = self.seen(cluster).and_then(|seen| seen.cluster.established_report(group, self.now())) else {
             return self.not_found(request, "cluster or consumer not found");
         };
-        let mut partitions = report.partitions;
+        let mut partitions = visible(report, &request.access).partitions;
         partitions.shared_sort_by(|a, b| a.part.cmp(&b.part));
         let mut topics = BTreeMap::<String, Vec<PartitionDetail>>::new();
         for partition in partitions {
@@ -165,7 +175,8 @@ impl Monitor {
 
     pub(super) fn status(&self, request @ Call { cluster, group, .. }: &Call, all: bool) -> Answer {
         let seen = self.seen(cluster);
-        let report = seen.as_ref().and_then(|seen| seen.cluster.report(group, self.now()));
+        let report = seen.as_ref().and_then(|seen| seen.cluster.established_report(group, self.now()));
+        let report = report.map(|report| visible(report, &request.access));
         let (status, judged) = match report.as_ref().zip(seen) {
             Some((report, seen)) => (StatusCode::OK, GroupStatus::new(cluster, group, report, &seen.cluster, all)),
             None => (StatusCode::NOT_FOUND, GroupStatus::not_found(cluster, group)),
@@ -221,7 +232,7 @@ impl Monitor {
     }
 
     /// All groups, those that never committed too, the worst first, each as `show` makes it.
-    fn everything<G>(&self, show: impl Fn(&str, &str, GroupReport, &Cluster, bool) -> G) -> Everything<G> {
+    fn everything<G>(&self, access: &Access, show: impl Fn(&str, &str, GroupReport, &Cluster, bool) -> G) -> Everything<G> {
         let now = self.now();
         let (mut clusters, mut groups) = (Vec::new(), Vec::new());
         for name in self.names() {
@@ -229,13 +240,12 @@ impl Monitor {
             clusters.push(ClusterSeen {
                 cluster: name.to_owned(),
                 seen_ms_ago: seen.looked.map(|looked| now.0.saturating_sub(looked.0).max(0)),
-                failure: seen.failed.clone(),
+                failure: seen.failed.clone().map(|why| if access.sees_cluster() { why } else { HIDDEN_FAILURE.to_owned() }),
             });
-            let committed = seen.cluster.groups().filter_map(|group| Some((group, seen.cluster.report(group, now)?, true)));
-            let silent = seen.cluster.silent_groups().filter_map(|group| Some((group, seen.cluster.silent_report(group, now)?, false)));
-            let rank = |report: &GroupReport| Reverse((report.worst(), report.total_lag));
-            groups
-                .extend(committed.chain(silent).map(|(group, report, has)| (rank(&report), show(name, group, report, &seen.cluster, has))));
+            for group in seen.cluster.all_groups().filter(|group| access.sees_group(group)) {
+                let Some((report, has_committed)) = any_report(&seen.cluster, group, now, access) else { continue };
+                groups.push((Reverse((report.worst(), report.total_lag)), show(name, group, report, &seen.cluster, has_committed)));
+            }
         }
         groups.shared_sort_by_key(|(rank, _)| *rank);
         Everything { clusters, groups: groups.into_iter().map(|(_, group)| group).collect() }
@@ -245,8 +255,7 @@ impl Monitor {
     pub(super) fn whole(&self, request @ Call { cluster, group, .. }: &Call) -> Answer {
         let now = self.now();
         let seen = self.seen(cluster).and_then(|seen| {
-            let committed = seen.cluster.report(group, now).map(|report| (report, true));
-            let (report, has_committed) = committed.or_else(|| Some((seen.cluster.silent_report(group, now)?, false)))?;
+            let (report, has_committed) = any_report(&seen.cluster, group, now, &request.access)?;
             Some(GroupSeen::new(cluster, group, report, &seen.cluster, has_committed))
         });
         match seen {
@@ -259,7 +268,8 @@ impl Monitor {
         let mut groups = Vec::new();
         for cluster in self.names() {
             let seen = self.seen(cluster).expect("it is one of its names");
-            groups.extend(seen.cluster.groups().map(|group| GroupCurve::new(cluster, group, seen.cluster.curve(group))));
+            let names = seen.cluster.all_groups().filter(|group| request.access.sees_group(group));
+            groups.extend(names.map(|group| GroupCurve::new(cluster, group, seen.cluster.curve(group))));
         }
         groups.shared_sort_by_key(|curve| Reverse(curve.newest()));
         groups.truncate(CURVES_MAX);
@@ -279,6 +289,19 @@ impl Monitor {
         let body = serde_json::to_string(&Body { error, message, content, request }).expect("names and numbers can be written");
         Answer { status, content_type: JSON, body }
     }
+}
+
+/// A group as the sender may see it, and whether it has committed.
+fn any_report(cluster: &Cluster, group: &str, now: Timestamp, access: &Access) -> Option<(GroupReport, bool)> {
+    let committed = cluster.report(group, now).map(|report| (report, true));
+    let (report, has_committed) = committed.or_else(|| Some((cluster.silent_report(group, now)?, false)))?;
+    Some((visible(report, access), has_committed))
+}
+
+/// Leaves out the topics that the sender may not describe.
+fn visible(mut report: GroupReport, access: &Access) -> GroupReport {
+    report.partitions.retain(|partition| access.sees_topic(&partition.part.topic));
+    GroupReport::of(report.partitions)
 }
 
 fn log_level() -> String {

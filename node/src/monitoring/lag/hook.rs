@@ -4,18 +4,21 @@ use super::answers::GroupStatus;
 use super::mail::Relay;
 use super::notifier::{Call, Hook, Way};
 use super::template::{Rendered, Template};
+use super::turns::{Group, Turns};
 use super::watch::Monitor;
 use crate::monitoring::http::Method;
-use crate::monitoring::http::client::{Client, Question, origin};
+use crate::monitoring::http::client::{Client, Question, origin, requested_pause};
 use crate::security::tls::Trust;
-use klamm_core::collections::SortedMap;
+use klamm_core::collections::{SharedSort as _, SortedMap, SortedSet};
 use klamm_core::lag::Status;
 use klamm_core::lag::notify::{Notice, Notifier};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
 const LOG_TARGET: &str = "klamm::lag::hook";
@@ -40,6 +43,7 @@ pub struct Bell {
     monitor: Arc<Monitor>,
     /// By cluster.
     told: SortedMap<String, Notifier>,
+    turns: Turns,
 }
 
 #[derive(Debug)]
@@ -58,11 +62,23 @@ struct Webhook {
 
 /// A notification that is due.
 struct Due {
-    cluster: String,
-    group: String,
+    group: Group,
     notice: Notice,
     /// What templates see.
     values: Value,
+}
+
+/// Why a notification was not delivered.
+enum Failure {
+    /// The receiver asks for a pause.
+    RateLimited(Duration),
+    Other(String),
+}
+
+impl From<String> for Failure {
+    fn from(why: String) -> Self {
+        Self::Other(why)
+    }
 }
 
 impl Bell {
@@ -77,7 +93,7 @@ impl Bell {
         getrandom::fill(&mut first).expect("the system gives random bytes");
         let notifier = |name: &str| (name.to_owned(), Notifier::new(hook.rules, u64::from_le_bytes(first)));
         let told = monitor.names().map(notifier).collect();
-        Ok(Self { hook, open, close, sender, monitor, told })
+        Ok(Self { hook, open, close, sender, monitor, told, turns: Turns::default() })
     }
 
     /// Looks for ever, at the interval that is configured.
@@ -88,29 +104,45 @@ impl Bell {
         }
     }
 
-    /// Tells what is due. What does not arrive is due again the next time.
+    /// Sends what is due. What is not delivered is due again in the next round.
     pub async fn ring(&mut self) {
-        for due in self.due() {
-            let (cluster, group) = (&due.cluster, &due.group);
-            match self.tell(&due).await {
-                Ok(()) => {
-                    debug!(target: LOG_TARGET, "notifier.{}: sent a notification for group {group:?} in cluster {cluster:?}", self.hook.name)
+        let began = Instant::now();
+        let mut queue = VecDeque::from(self.due());
+        while let Some(due) = queue.pop_front() {
+            let outcome = self.tell(&due).await;
+            self.turns.on_sent(&due.group, &due.notice, outcome.is_ok());
+            let (name, (cluster, group)) = (&self.hook.name, &due.group);
+            match outcome {
+                Ok(()) => debug!(target: LOG_TARGET, "notifier.{name}: sent a notification for group {group:?} in cluster {cluster:?}"),
+                Err(Failure::Other(why)) => {
+                    warn!(target: LOG_TARGET, "notifier.{name}: cannot send a notification for group {group:?} in cluster {cluster:?}: {why}");
+                    self.postpone(&due);
                 }
-                Err(why) => {
-                    warn!(target: LOG_TARGET, "notifier.{}: cannot send a notification for group {group:?} in cluster {cluster:?}: {why}", self.hook.name);
-                    self.told.get_mut(cluster).expect("it was due").untold(group, &due.notice);
+                Err(Failure::RateLimited(pause)) => {
+                    queue.push_back(due);
+                    tokio::time::sleep(pause).await;
+                    // The groups are evaluated again, so that the rest is current and new incidents do not wait for it.
+                    if began.elapsed() >= self.hook.interval {
+                        warn!(target: LOG_TARGET, "notifier.{name}: the receiver limits its rate; postponing {} notification(s)", queue.len());
+                        return queue.iter().for_each(|due| self.postpone(due));
+                    }
                 }
             }
         }
     }
 
+    fn postpone(&mut self, Due { group: (cluster, group), notice, .. }: &Due) {
+        self.told.get_mut(cluster).expect("it was due").untold(group, notice);
+    }
+
     fn due(&mut self) -> Vec<Due> {
-        let (now, mut all) = (self.monitor.now(), Vec::new());
+        let (now, mut all, mut existing) = (self.monitor.now(), Vec::new(), SortedSet::new());
         for (cluster, notifier) in &mut self.told {
             let seen = self.monitor.seen(cluster).expect("it is one of its names");
-            notifier.keep(|group| seen.cluster.report(group, now).is_some());
-            for group in seen.cluster.groups().filter(|group| self.hook.groups.has(group)) {
-                let Some(report) = seen.cluster.report(group, now) else { continue };
+            notifier.keep(|group| seen.cluster.established_report(group, now).is_some());
+            for group in seen.cluster.all_groups().filter(|group| self.hook.groups.has(group)) {
+                let Some(report) = seen.cluster.established_report(group, now) else { continue };
+                existing.insert((cluster.clone(), group.to_owned()));
                 let Some(notice) = notifier.judged(now, group, report.status) else { continue };
                 let result = GroupStatus::new(cluster, group, &report, &seen.cluster, false);
                 let has_incident = notice.is_close || report.status > Status::Ok;
@@ -123,27 +155,33 @@ impl Bell {
                     "extras": self.hook.extras,
                     "result": result,
                 });
-                all.push(Due { cluster: cluster.clone(), group: group.to_owned(), notice, values });
+                all.push(Due { group: (cluster.clone(), group.to_owned()), notice, values });
             }
         }
+        self.turns.retain(|group| existing.contains(group));
+        all.shared_sort_by_key(|due| self.turns.rank(&due.group, &due.notice));
         all
     }
 
-    async fn tell(&self, Due { notice, values, .. }: &Due) -> Result<(), String> {
+    async fn tell(&self, Due { notice, values, .. }: &Due) -> Result<(), Failure> {
         let template = if notice.is_close { &self.close } else { &self.open };
         let text = template.as_ref().map(|template| template.render(values)).transpose()?;
         match &self.sender.0 {
             Sender::Mail(relay) => {
                 let (relay, text) = (relay.clone(), text.expect("mail has a default template"));
-                tokio::task::spawn_blocking(move || relay.send(&text)).await.map_err(|e| e.to_string())?
+                Ok(tokio::task::spawn_blocking(move || relay.send(&text)).await.map_err(|e| e.to_string())??)
             }
             Sender::Http(webhook) => {
                 let (method, url) = if notice.is_close { &webhook.close } else { &webhook.open };
                 let url = url.render(values)?.url()?;
                 let body = text.map_or_else(|| values.to_string(), |text| webhook.body(&text));
-                let status =
-                    webhook.client.send(Question { method, url: &url, headers: &webhook.headers, body }, self.hook.timeout).await?;
-                if status.is_success() { Ok(()) } else { Err(format!("{} responded with {status}", origin(&url))) }
+                let question = Question { method, url: &url, headers: &webhook.headers, body };
+                let response = webhook.client.request(question, self.hook.timeout).await?;
+                match requested_pause(response.status(), response.headers(), self.monitor.now()) {
+                    Some(pause) => Err(Failure::RateLimited(pause)),
+                    None if response.status().is_success() => Ok(()),
+                    None => Err(format!("{} responded with {}", origin(&url), response.status()).into()),
+                }
             }
         }
     }

@@ -1,29 +1,35 @@
 //! The monitor's metrics: Burrow's names and labels, plus klamm's additions.
 
 use super::watch::{Monitor, Seen};
-use crate::monitoring::http::metrics::{Family, Page, seconds};
-use klamm_core::lag::{Cluster, GroupReport};
+use crate::monitoring::http::metrics::{Family, Hidden, Page, seconds};
+use klamm_core::lag::{Cluster, GroupReport, Status};
 use klamm_core::time::Timestamp;
 use std::time::Duration;
 
 const LAG_TOTAL: Family = Family::gauge("burrow_kafka_consumer_lag_total", "The sum of all partition current lag values for the group");
 const GROUP_STATUS: Family =
-    Family::gauge("burrow_kafka_consumer_status", "The status of the consumer group: NOTFOUND 0, OK 1, WARN 2 or ERR 3");
+    Family::gauge("burrow_kafka_consumer_status", "The status of the consumer group: NOTFOUND 0, OK 1, WARN 2 or ERR 3")
+        .if_hidden(Hidden::Max);
 const PARTITION_STATUS: Family =
-    Family::gauge("burrow_kafka_topic_partition_status", "The status of the partition: OK 1, WARN 2, STOP 4, STALL 5 or REWIND 6");
-const CURRENT_OFFSET: Family = Family::gauge("burrow_kafka_consumer_current_offset", "The latest offset committed by the group");
+    Family::gauge("burrow_kafka_topic_partition_status", "The status of the partition: OK 1, WARN 2, STOP 4, STALL 5 or REWIND 6")
+        .if_hidden(Hidden::Max);
+const CURRENT_OFFSET: Family =
+    Family::gauge("burrow_kafka_consumer_current_offset", "The latest offset committed by the group").if_hidden(Hidden::Omit);
 const PARTITION_LAG: Family =
     Family::gauge("burrow_kafka_consumer_partition_lag", "Consumer lag of the group in the partition, in messages");
-const TOPIC_OFFSET: Family = Family::gauge("burrow_kafka_topic_partition_offset", "The latest log end offset of the partition");
+const TOPIC_OFFSET: Family =
+    Family::gauge("burrow_kafka_topic_partition_offset", "The latest log end offset of the partition").if_hidden(Hidden::Omit);
 const TIME_LAG: Family = Family::gauge(
     "klamm_lag_consumer_partition_seconds",
     "Age of the next record that the group will consume; a lower bound if the record predates monitoring",
-);
+)
+.if_hidden(Hidden::Max);
 const DELETED_UNREAD: Family = Family::gauge(
     "klamm_lag_consumer_partition_deleted_unread",
     "Records between the committed offset and the log start offset, deleted before the group consumed them; absent if there are none",
 );
-const NEVER_COMMITTED: Family = Family::gauge("klamm_lag_consumer_never_committed", "1 for a group that exists and has never committed");
+const NEVER_COMMITTED: Family =
+    Family::gauge("klamm_lag_consumer_never_committed", "1 for a group that exists and has never committed").if_hidden(Hidden::Omit);
 const CLUSTER_UP: Family = Family::gauge("klamm_lag_cluster_up", "1 if the last poll of the cluster was complete");
 const SEEN_AGO: Family = Family::gauge("klamm_lag_cluster_seen_seconds_ago", "Time since the last complete poll of the cluster");
 
@@ -52,6 +58,9 @@ fn add_cluster(page: &mut Page, name: &str, seen: &Seen, now: Timestamp) {
     }
     for group in seen.cluster.silent_groups() {
         page.add(&NEVER_COMMITTED, &[cluster, ("consumer_group", group)], 1);
+        if let Some(report) = seen.cluster.silent_report(group, now) {
+            add_group(page, name, group, &report, &seen.cluster);
+        }
     }
     for topic in seen.cluster.topics() {
         for (partition, end) in seen.cluster.ends(topic).unwrap_or_default() {
@@ -77,6 +86,8 @@ fn add_group(page: &mut Page, cluster: &str, group: &str, report: &GroupReport, 
         // As Burrow does: not before its window is full.
         if let Some(newest) = partition.end().filter(|_| partition.complete >= 1.0) {
             page.add(&CURRENT_OFFSET, &labels, newest.offset);
+            page.add(&PARTITION_STATUS, &labels, partition.status.number());
+        } else if partition.end().is_none() && partition.status > Status::Ok {
             page.add(&PARTITION_STATUS, &labels, partition.status.number());
         }
     }

@@ -18,6 +18,7 @@ mod section;
 mod security;
 mod tails;
 mod template;
+mod turns;
 mod watch;
 
 pub use config::Config;

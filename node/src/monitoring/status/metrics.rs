@@ -1,7 +1,7 @@
 //! A node's metrics. They use the names of the usual Kafka exporter where one exists, so that existing dashboards and alerts work. The
 //! others begin with `klamm_`. All are listed in `docs/reference/metrics.md`.
 
-use crate::monitoring::http::metrics::{Family, Page};
+use crate::monitoring::http::metrics::{Family, Hidden, Page};
 use crate::telemetry::latency::{Counted, Meter};
 use klamm_core::broker::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, Traffic, TransactionGauges};
 use std::collections::BTreeMap;
@@ -35,9 +35,9 @@ const IS_UNDER_MIN: Family = Family::gauge(
     "1 for each partition led by this broker that is below min.insync.replicas; absent for other partitions",
 );
 
-const START: Family = Family::gauge("kafka_log_log_logstartoffset", "Log start offset of the replica");
-const END: Family = Family::gauge("kafka_log_log_logendoffset", "Log end offset of the replica");
-const HIGH: Family = Family::gauge("klamm_log_high_watermark", "High watermark of the replica");
+const START: Family = Family::gauge("kafka_log_log_logstartoffset", "Log start offset of the replica").if_hidden(Hidden::Omit);
+const END: Family = Family::gauge("kafka_log_log_logendoffset", "Log end offset of the replica").if_hidden(Hidden::Omit);
+const HIGH: Family = Family::gauge("klamm_log_high_watermark", "High watermark of the replica").if_hidden(Hidden::Omit);
 const SIZE: Family = Family::gauge("kafka_log_log_size", "Size of the replica's log segments in bytes");
 const SEGMENTS: Family = Family::gauge("kafka_log_log_numlogsegments", "Number of log segments of the replica");
 const UNCLEANED: Family =
@@ -66,7 +66,8 @@ const ABORTED: Family = Family::gauge("klamm_log_aborted_transactions", "Number 
 const STABLE_LAG: Family = Family::gauge(
     "kafka_cluster_partition_laststableoffsetlag",
     "High watermark minus last stable offset of a partition that this broker leads; absent if that is 0",
-);
+)
+.if_hidden(Hidden::Max);
 
 const REQUESTS: Family = Family::counter("kafka_network_requestmetrics_requests_total", "Number of completed requests");
 const ERRORS: Family =
@@ -283,7 +284,7 @@ mod tests {
         add_internal_topics(&mut page, &[("__consumer_offsets", 0)]);
         add_syncs(&mut page, "/data", &Counted::default());
         super::super::process::add(&mut page);
-        page.answer().body
+        page.answer(&crate::monitoring::http::Access::Unrestricted).body
     }
 
     #[test]

@@ -2,9 +2,11 @@
 //!
 //! They have read-only access to the node, through [`Viewer`].
 
+mod alerts;
 mod dir_health;
 mod journal;
 mod limits;
+mod logins;
 mod metrics;
 mod process;
 mod scrubber;
@@ -12,21 +14,24 @@ mod security;
 mod tiering;
 
 use crate::monitoring::clients;
-use crate::monitoring::http::metrics::Page;
-use crate::monitoring::http::{self, Answer, Method, Protection, Request, Site, StatusCode};
+use crate::monitoring::http::metrics::{PROMETHEUS, Page};
+use crate::monitoring::http::sender::Login;
+use crate::monitoring::http::{self, Access, Admission, Answer, Method, Protection, Request, Sender, Site, StatusCode};
 use crate::monitoring::lag::{self, Watcher};
 use crate::server::node::Viewer;
 use crate::sys::clock::Clock;
 use crate::sys::fs::Disk;
 use crate::telemetry::latency::Histogram;
 use axum::Router;
-use axum::extract::State;
-use axum::response::IntoResponse as _;
+use axum::extract::{Extension, State};
+use axum::response::{IntoResponse as _, Redirect};
 use axum::routing::get;
 use bytes::Bytes;
 use hyper::header::CONTENT_TYPE;
 use klamm_core::broker::View;
 use klamm_core::client::io::Address;
+use klamm_core::security::acl::Operation;
+use logins::Logins;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -45,6 +50,10 @@ type Probe = (&'static str, fn(View<'_>) -> Option<String>);
 const READY: Probe = ("ready", |view| view.unready());
 const SERVING: Probe = ("serving", |view| view.not_serving().map(str::to_owned));
 const SAFE_TO_STOP: Probe = ("safe to stop", |view| view.unsafe_to_stop());
+/// For a sender who may not see the reason, which can name a topic.
+const SAFE_TO_STOP_WITHOUT_REASON: Probe =
+    ("safe to stop", |view| view.unready().or_else(|| view.unsafe_to_stop().map(|_| HIDDEN_REASON.to_owned())));
+const HIDDEN_REASON: &str = "not safe to stop; the reason needs Describe on the cluster";
 
 /// What a node shows.
 #[derive(Debug, Default)]
@@ -52,7 +61,8 @@ pub struct Status {
     syncs: Vec<(String, Arc<Histogram>)>,
     running: OnceLock<Running>,
     protection: Protection,
-    metrics: tokio::sync::Mutex<Option<(Instant, String)>>,
+    logins: Arc<Logins>,
+    metrics: tokio::sync::Mutex<Option<(Instant, Page)>>,
     /// Locked while the page of client metrics is rendered.
     rendering: AssertUnwindSafe<Arc<tokio::sync::Mutex<clients::Pages>>>,
 }
@@ -119,11 +129,16 @@ impl Status {
         }
     }
 
-    async fn metrics(&self) -> Answer {
+    async fn metrics(&self, access: &Access) -> Answer {
         let mut last = self.metrics.lock().await;
-        if let Some((_, text)) = last.as_ref().filter(|(at, _)| at.elapsed() < GATHERED_FOR) {
-            return Page::answer_again(text.clone());
+        if let Some((_, page)) = last.as_ref().filter(|(at, _)| at.elapsed() < GATHERED_FOR) {
+            return page.answer(access);
         }
+        let page = self.gather().await;
+        last.insert((Instant::now(), page)).1.answer(access)
+    }
+
+    async fn gather(&self) -> Page {
         let mut page = Page::default();
         process::add(&mut page);
         self.syncs.iter().for_each(|(dir, syncs)| metrics::add_syncs(&mut page, dir, &syncs.counted()));
@@ -144,9 +159,11 @@ impl Status {
                 view.scrub_gauges(),
                 view.dir_health(),
                 view.tiering_gauges(),
+                view.alerts(),
             )
         };
-        if let Ok((gauges, transactions, counts, lacking, usage, scrub, dirs, remote)) = self.look(all).await {
+        if let Ok((gauges, transactions, counts, lacking, usage, scrub, dirs, remote, raised)) = self.look(all).await {
+            alerts::add(&mut page, &raised);
             limits::add(&mut page, &usage);
             metrics::add_internal_topics(&mut page, &lacking);
             security::add_counts(&mut page, counts);
@@ -156,12 +173,12 @@ impl Status {
             dir_health::add(&mut page, &dirs);
             tiering::add(&mut page, remote);
         }
-        let answer = page.answer();
-        *last = Some((Instant::now(), answer.body.clone()));
-        answer
+        page
     }
 
-    async fn client_metrics(&self) -> Result<Bytes, Answer> {
+    /// Clients choose their own labels, so this page cannot be filtered by name.
+    async fn client_metrics(&self, access: &Access) -> Result<Bytes, Answer> {
+        access.require_cluster(Operation::DESCRIBE)?;
         let mut pages = Arc::clone(&self.rendering.0).lock_owned().await;
         let pushed = self.look(|view| view.client_metrics()).await.map_err(unavailable)?;
         // A request that is abandoned keeps the lock until the work has ended.
@@ -194,15 +211,27 @@ impl Site for Status {
             (&Method::GET, "/readyz") => self.probe(READY).await,
             (&Method::GET, "/serving") => self.probe(SERVING).await,
             (&Method::GET, "/safe-to-stop") => self.probe(SAFE_TO_STOP).await,
-            (&Method::GET, "/metrics") => self.metrics().await,
-            (&Method::GET, "/metrics/clients") => match self.client_metrics().await {
-                Ok(page) => Page::answer_again(String::from_utf8_lossy(&page).into_owned()),
+            (&Method::GET, "/metrics") => self.metrics(&Access::Unrestricted).await,
+            (&Method::GET, "/metrics/clients") => match self.client_metrics(&Access::Unrestricted).await {
+                Ok(page) => Answer { status: StatusCode::OK, content_type: PROMETHEUS, body: String::from_utf8_lossy(&page).into_owned() },
                 Err(answer) => answer,
             },
             _ => match self.lag() {
                 Ok(routes) => http::answer_with(routes, request).await,
                 Err(answer) => answer,
             },
+        }
+    }
+
+    async fn admit(&self, sender: &Sender) -> Admission {
+        let user = if let Some(Login::Password { user, .. }) = &sender.login { Some(user.clone()) } else { None };
+        let logins = Arc::clone(&self.logins);
+        match self.look(move |view| logins.policy(view, user.as_deref())).await {
+            Ok(policy) => {
+                let Running { viewer, lag } = self.running.get().expect("it has responded");
+                self.logins.admit(sender, policy, viewer.security(), lag.is_some()).await
+            }
+            Err(why) => Admission::Anonymous(Access::Unknown(why)),
         }
     }
 
@@ -213,16 +242,23 @@ impl Site for Status {
                 Err(answer) => answer.into_response(),
             }
         };
-        let clients = |State(status): State<Arc<Self>>| async move {
-            status.client_metrics().await.map(|page| ([(CONTENT_TYPE, http::metrics::PROMETHEUS)], page))
+        let metrics = |State(status): State<Arc<Self>>, Extension(access): Extension<Access>| async move { status.metrics(&access).await };
+        let clients = |State(status): State<Arc<Self>>, Extension(access): Extension<Access>| async move {
+            status.client_metrics(&access).await.map(|page| ([(CONTENT_TYPE, PROMETHEUS)], page))
         };
+        let safe_to_stop = |State(status): State<Arc<Self>>, Extension(access): Extension<Access>| async move {
+            status.probe(if access.sees_cluster() { SAFE_TO_STOP } else { SAFE_TO_STOP_WITHOUT_REASON }).await
+        };
+        // A browser asks for a password only after a refusal.
+        let login = |Extension(access): Extension<Access>| async move { access.require_login().map(|()| Redirect::to("./")) };
         let probe = |probe: Probe| get(move |State(status): State<Arc<Self>>| async move { status.probe(probe).await });
         Router::new()
             .route("/healthz", get(|State(status): State<Arc<Self>>| async move { status.health().await }))
             .route("/readyz", probe(READY))
             .route("/serving", probe(SERVING))
-            .route("/safe-to-stop", probe(SAFE_TO_STOP))
-            .route("/metrics", get(|State(status): State<Arc<Self>>| async move { status.metrics().await }))
+            .route("/safe-to-stop", get(safe_to_stop))
+            .route("/login", get(login))
+            .route("/metrics", get(metrics))
             .route("/metrics/clients", get(clients))
             .fallback(lag)
             .method_not_allowed_fallback(lag)

@@ -1,6 +1,6 @@
 //! The metrics of certificates, logins, ACLs and quotas.
 
-use crate::monitoring::http::metrics::{Family, Page};
+use crate::monitoring::http::metrics::{Family, Hidden, Page};
 use crate::security::Security;
 use crate::security::tls::Tls;
 use klamm_core::broker::SecurityCounts;
@@ -9,7 +9,8 @@ use klamm_core::collections::{SharedSort as _, SortedMap};
 const EXPIRY: Family = Family::gauge(
     "klamm_tls_certificate_expiry_timestamp_seconds",
     "When a certificate in the key store or trust store of a listener expires, in seconds since 1970",
-);
+)
+.if_hidden(Hidden::Min);
 const RELOAD_FAILED: Family = Family::gauge(
     "klamm_tls_reload_failed",
     "1 if the stores of a listener have changed on disk but cannot be used; the log has the cause",

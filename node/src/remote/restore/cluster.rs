@@ -10,6 +10,9 @@ use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
 use klamm_core::time::Timestamp;
+use klamm_core::wire::api::alter_share_group_offsets::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicResult, CreateTopicsRequest};
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
@@ -156,11 +159,7 @@ impl Cluster<'_> {
 
     async fn try_commit(&mut self, group: &str, positions: &Positions) -> Result<(), Problem> {
         let what = format!("cannot restore the offsets of group `{group}`");
-        let denied = ErrorCode::GROUP_AUTHORIZATION_FAILED;
-        let at = match self.admin.coordinator(group).await {
-            Err(why) if why.contains(denied.name()) => return accept(&what, denied, None),
-            found => found?,
-        };
+        let at = self.coordinator(&what, group).await?;
         let request = OffsetFetchRequest { group_id: group.to_owned(), topics: None, ..Default::default() };
         let fetched = response!(OffsetFetch, self.admin.send_to(&at, Request::OffsetFetch(request), 7));
         accept(&what, fetched.error_code, None)?;
@@ -185,6 +184,39 @@ impl Cluster<'_> {
             let request = OffsetCommitRequest { group_id: group.to_owned(), topics: topics.collect(), ..Default::default() };
             let response = response!(OffsetCommit, self.admin.send_to(&at, Request::OffsetCommit(request), 8));
             response.topics.iter().flat_map(|topic| &topic.partitions).try_for_each(|it| accept(&what, it.error_code, None))?;
+        }
+        Ok(())
+    }
+
+    async fn coordinator(&mut self, what: &str, group: &str) -> Result<Address, Problem> {
+        let (found, denied) = (self.admin.coordinator(group).await, ErrorCode::GROUP_AUTHORIZATION_FAILED);
+        if found.as_ref().is_err_and(|why| why.contains(denied.name())) {
+            accept(what, denied, None)?;
+        }
+        Ok(found?)
+    }
+
+    /// Sets the start offsets of partitions that are not restored yet. Nobody has read those, so this can be repeated.
+    pub(super) async fn start_share_group(&mut self, group: &str, starts: &SortedMap<TopicPartition, Offset>) -> Result<(), String> {
+        retry!(self, self.try_start_share_group(group, starts))
+    }
+
+    async fn try_start_share_group(&mut self, group: &str, starts: &SortedMap<TopicPartition, Offset>) -> Result<(), Problem> {
+        let what = format!("cannot restore share group `{group}`");
+        let at = self.coordinator(&what, group).await?;
+        let partition = |(part, start): &(TopicPartition, Offset)| AlterShareGroupOffsetsRequestPartition {
+            partition_index: part.partition,
+            start_offset: *start,
+        };
+        for batch in Vec::from_iter(starts.clone()).chunks(BATCH) {
+            let topics = batch.chunk_by(|a, b| a.0.topic == b.0.topic).map(|rows| AlterShareGroupOffsetsRequestTopic {
+                topic_name: rows[0].0.topic.to_string(),
+                partitions: rows.iter().map(partition).collect(),
+            });
+            let request = AlterShareGroupOffsetsRequest { group_id: group.to_owned(), topics: topics.collect() };
+            let response = response!(AlterShareGroupOffsets, self.admin.send_to(&at, request.into(), 0));
+            accept(&what, response.error_code, response.error_message.as_deref())?;
+            response.responses.iter().flat_map(|topic| &topic.partitions).try_for_each(|it| accept(&what, it.error_code, None))?;
         }
         Ok(())
     }
@@ -241,7 +273,7 @@ fn accept(what: &str, code: ErrorCode, message: Option<&str>) -> Result<(), Prob
         ErrorCode::NONE => return Ok(()),
         ErrorCode::INVALID_REPLICATION_FACTOR => "; start more brokers, or lower the replication factor with -R",
         ErrorCode::INVALID_CONFIG => "; the brokers need `remote.log.storage.url`, and --config replaces a config of the tiered topics",
-        ErrorCode::UNKNOWN_MEMBER_ID => "; stop the group's consumers first",
+        ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::NON_EMPTY_GROUP => "; stop the group's consumers first",
         ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::GROUP_AUTHORIZATION_FAILED | ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
             "; a restore needs Create, DescribeConfigs and Read on the topics, and Read on the groups"
         }

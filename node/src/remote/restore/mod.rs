@@ -21,7 +21,6 @@ use std::time::Duration;
 
 /// What to restore, and how.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The source's folder. It is needed only if the bucket holds several other clusters.
     pub from: Option<Owner>,
@@ -43,7 +42,6 @@ impl Default for Options {
 
 /// Why a restore has stopped. The text may quote the bucket, including control characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Error {
     /// One or more lines.
     pub lines: Vec<String>,

@@ -8,11 +8,11 @@ use crate::clock::Clock;
 use crate::remote::Bucket;
 use klamm_core::client::TopicPartition;
 use klamm_core::collections::SortedMap;
-use klamm_core::config::Properties;
-use klamm_core::config::remote::{ORIGIN, Origin, Owner, RemoteTopicId};
+use klamm_core::config::remote::{ORIGIN, Origin, Owner, RESTORED_UNTIERED, RemoteTopicId};
+use klamm_core::config::{Properties, topic};
 use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_core::remote::layout::PartitionDir;
-use klamm_core::remote::{Catalog, CatalogTopic, GroupOffset, Manifest};
+use klamm_core::remote::{Catalog, CatalogTopic, GroupOffset, Manifest, SharedTopic};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig};
 use std::time::Duration;
@@ -22,7 +22,6 @@ const EPOCH_MARGIN: i32 = 1000;
 
 /// What a restore does, or has done.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Plan {
     /// The source's folder.
     pub source: Owner,
@@ -35,12 +34,12 @@ pub struct Plan {
     /// What the operator should know before it runs.
     pub warnings: Vec<String>,
     pub(super) groups: SortedMap<String, Positions>,
+    pub(super) share_groups: SortedMap<String, SortedMap<TopicPartition, Offset>>,
     pub(super) timeout: Duration,
 }
 
 /// A topic in a [`Plan`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Topic {
     /// As it is created.
     pub entry: CatalogTopic,
@@ -70,12 +69,15 @@ impl Plan {
         let own = existing.values().find_map(|topic| RemoteTopicId::of(topic.hidden.as_ref().ok()?)).map(RemoteTopicId::owner);
         let (source, catalog) = source::find(&store, options.from, own).await?;
         let topics = select(&catalog, options)?;
-        let (groups, timeout) = (SortedMap::new(), options.timeout);
-        let mut plan = Self { source, cluster: catalog.cluster, time: catalog.time, topics, warnings: Vec::new(), groups, timeout };
+        let (groups, share_groups, timeout) = (SortedMap::new(), SortedMap::new(), options.timeout);
+        let mut plan =
+            Self { source, cluster: catalog.cluster, time: catalog.time, topics, warnings: Vec::new(), groups, share_groups, timeout };
         plan.adopt(&existing)?;
         let effective = plan.create_topics(&mut cluster, true).await?;
         plan.load_manifests(&store).await?;
-        plan.add_groups(source::group_offsets(&store, source).await?);
+        let (offsets, shared) = source::groups(&store, source).await?;
+        plan.add_groups(offsets);
+        plan.add_share_groups(shared);
         for topic in &plan.topics {
             plan.warnings.extend(effective.get(&topic.entry.name).and_then(|configs| topic.retention_warning(configs, clock.now().wall)));
         }
@@ -85,7 +87,7 @@ impl Plan {
     /// The number of groups whose offsets it commits.
     #[must_use]
     pub fn groups(&self) -> usize {
-        self.groups.len()
+        self.groups.len() + self.share_groups.len()
     }
 
     /// The size of the partitions that are not restored yet.
@@ -156,6 +158,21 @@ impl Plan {
             }
         }
     }
+
+    /// The bucket does not have their positions. By default they would start at the end, and skip the records that were waiting.
+    fn add_share_groups(&mut self, shared: Vec<SharedTopic>) {
+        let topics: SortedMap<&str, &Topic> = self.topics.iter().map(|topic| (topic.entry.name.as_str(), topic)).collect();
+        for row in shared {
+            let Some(topic) = topics.get(row.topic.as_str()) else { continue };
+            for at in (0..usize::try_from(topic.entry.partitions).unwrap_or(0)).filter(|at| topic.done.get(*at) != Some(&true)) {
+                let start = topic.manifests.get(at).map_or(Offset::ZERO, Manifest::start);
+                self.share_groups.entry(row.group.clone()).or_default().insert(topic.partition(at), start);
+            }
+        }
+        for group in self.share_groups.keys() {
+            self.warnings.push(format!("share group `{group}` starts at the earliest restored records, and gets the accepted ones again"));
+        }
+    }
 }
 
 fn select(catalog: &Catalog, options: &Options) -> Result<Vec<Topic>, Error> {
@@ -165,12 +182,18 @@ fn select(catalog: &Catalog, options: &Options) -> Result<Vec<Topic>, Error> {
         let mut entry = topic.clone();
         let replaced = options.configs.iter().filter(|_| topic.remote.is_some());
         // The throttles name brokers of the source.
-        let configs = catalog.defaults.iter().chain(&topic.configs).chain(replaced).filter(|it| !it.0.ends_with(".throttled.replicas"));
+        let stored = catalog.defaults.iter().chain(&topic.configs).filter(|(name, value)| has_effect(name, value));
+        let configs = stored.chain(replaced).filter(|it| !it.0.ends_with(".throttled.replicas"));
         entry.configs = configs.map(|(name, value)| (name.clone(), value.clone())).collect();
         entry.replication_factor = options.replication_factor.unwrap_or(topic.replication_factor);
         Topic { entry, manifests: Vec::new(), done: Vec::new(), exists: false, target: None }
     };
     Ok(catalog.topics.iter().filter(|topic| options.topics.is_empty() || options.topics.contains(&topic.name)).map(restored).collect())
+}
+
+/// A cluster that was taken over from Kafka may have stored configs that klamm ignores.
+fn has_effect(name: &str, value: &str) -> bool {
+    topic::key(name).is_some_and(|known| known.key.parse(value).is_ok())
 }
 
 impl Topic {
@@ -203,8 +226,13 @@ impl Topic {
     fn request(&self) -> CreatableTopic {
         let highest = self.manifests.iter().map(|manifest| manifest.leader_epoch().0).max().unwrap_or(0);
         let (partitions, leader_epoch) = (self.entry.partitions, LeaderEpoch(highest.saturating_add(EPOCH_MARGIN)));
-        let origin = self.entry.remote.map(|source| (ORIGIN.to_owned(), Origin::Restored { source, partitions, leader_epoch }.to_string()));
-        let configs = self.entry.configs.clone().into_iter().chain(origin);
+        // Kafka and older releases refuse the origin of a topic that is not tiered, so it is sent only where defaults could conflict.
+        let may_conflict = self.entry.configs.keys().any(|name| name.ends_with(".compaction.lag.ms") || name == "flush.messages");
+        let origin = match self.entry.remote {
+            Some(source) => Some(Origin::Restored { source, partitions, leader_epoch }.to_string()),
+            None => may_conflict.then(|| RESTORED_UNTIERED.to_owned()),
+        };
+        let configs = self.entry.configs.clone().into_iter().chain(origin.map(|origin| (ORIGIN.to_owned(), origin)));
         CreatableTopic {
             name: self.entry.name.clone(),
             num_partitions: partitions,

@@ -30,6 +30,9 @@ impl Plan {
         for (group, positions) in &self.groups {
             cluster.commit(group, positions).await?;
         }
+        for (group, starts) in &self.share_groups {
+            cluster.start_share_group(group, starts).await?;
+        }
         let (pending, topics, mut problems) = (self.pending(), &self.topics, Vec::new());
         let copied = in_parallel(pending.len(), |at| copy(&store, &topics[pending[at].0], pending[at].1, progress)).await?;
         for ((topic, at), copied) in pending.into_iter().zip(copied) {

@@ -3,7 +3,7 @@
 use super::Error;
 use super::store::{Store, in_parallel};
 use klamm_core::config::remote::Owner;
-use klamm_core::remote::{Catalog, GroupOffset, layout};
+use klamm_core::remote::{Catalog, GroupOffset, SharedTopic, layout};
 use klamm_core::time::Timestamp;
 
 /// The cluster that `from` names, or else the only one besides `own`. One with tiered topics is preferred to those without.
@@ -57,10 +57,12 @@ fn time(time: Timestamp) -> String {
     time.0.to_string()
 }
 
-pub(super) async fn group_offsets(store: &Store<'_>, owner: Owner) -> Result<Vec<GroupOffset>, String> {
+pub(super) async fn groups(store: &Store<'_>, owner: Owner) -> Result<(Vec<GroupOffset>, Vec<SharedTopic>), String> {
     let dir = layout::groups_dir(owner);
     let names = store.list(&dir).await?;
     let dirs: Vec<String> = names.iter().filter(|name| name.parse::<u32>().is_ok()).map(|name| format!("{dir}/{name}")).collect();
-    let files = in_parallel(dirs.len(), |at| store.newest(&dirs[at], GroupOffset::decode_all)).await?;
-    Ok(files.into_iter().flatten().flatten().collect())
+    let decode = |content: &[u8]| Ok((GroupOffset::decode_all(content)?, SharedTopic::decode_all(content)?));
+    let files = in_parallel(dirs.len(), |at| store.newest(&dirs[at], decode)).await?;
+    let (offsets, shared): (Vec<_>, Vec<_>) = files.into_iter().flatten().unzip();
+    Ok((offsets.concat(), shared.concat()))
 }

@@ -44,7 +44,6 @@ impl<'a> Store<'a> {
                 match loader.advance(self.perform(op).await)? {
                     LoadStep::Next(next, next_op) => (loader, op) = (next, next_op),
                     LoadStep::Done(manifest) => return Ok(manifest),
-                    step => unreachable!("unknown step {step:?}"),
                 }
             }
         })

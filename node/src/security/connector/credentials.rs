@@ -90,6 +90,11 @@ impl Credentials {
         Ok(Self::password(Login { mechanism, user: user.to_owned(), secret: Secret::new(password) }))
     }
 
+    pub(super) fn scram_login(&self) -> Option<(&str, Scram)> {
+        let Source::Password(Login { mechanism: Mechanism::Scram(scram), user, .. }) = &self.source else { return None };
+        Some((user, *scram))
+    }
+
     pub(super) async fn login(&self) -> Result<Login, String> {
         match &self.source {
             Source::Password(login) => Ok(login.clone()),

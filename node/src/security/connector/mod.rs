@@ -12,6 +12,7 @@ use crate::config::{self, given::Given};
 use crate::security::tls::Tls;
 use crate::sys::net::{Reader, Writer};
 use klamm_core::config::known;
+use klamm_core::security::scram::Scram;
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
@@ -66,6 +67,11 @@ impl Connector {
 
     pub(crate) fn new(tls: Option<Tls>, credentials: Option<Credentials>) -> Self {
         Self(Arc::new(AssertUnwindSafe(Layers { tls, credentials: credentials.map(Arc::new), bootstrap: None })))
+    }
+
+    /// The user and the mechanism, if it logs in with SCRAM.
+    pub(crate) fn scram_login(&self) -> Option<(&str, Scram)> {
+        self.0.credentials.as_ref()?.scram_login()
     }
 
     /// The `bootstrap.servers` of the properties that it was read from.

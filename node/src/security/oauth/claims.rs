@@ -5,6 +5,9 @@ use klamm_core::collections::SortedSet;
 use klamm_core::security::sasl::Verified;
 use klamm_core::time::Timestamp;
 use serde_json::Value;
+use tracing::warn;
+
+const LOG_TARGET: &str = "klamm::oauth::claims";
 
 /// What a listener requires of the claims.
 #[derive(Debug)]
@@ -18,9 +21,17 @@ pub(super) struct Expected {
 
 impl Expected {
     pub(super) fn read(scope: &Scope<'_>) -> Result<Self, String> {
+        let issuer = scope.get("sasl.oauthbearer.expected.issuer").map(str::to_owned);
+        let audiences: Vec<String> = scope.list("sasl.oauthbearer.expected.audience").into_iter().map(str::to_owned).collect();
+        if issuer.is_none() {
+            allow_unverified(scope, "issuer")?;
+        }
+        if audiences.is_empty() {
+            allow_unverified(scope, "audience")?;
+        }
         Ok(Self {
-            issuer: scope.get("sasl.oauthbearer.expected.issuer").map(str::to_owned),
-            audiences: scope.list("sasl.oauthbearer.expected.audience").into_iter().map(str::to_owned).collect(),
+            issuer,
+            audiences,
             subject_claim: scope.text("sasl.oauthbearer.sub.claim.name").to_owned(),
             scope_claim: scope.text("sasl.oauthbearer.scope.claim.name").to_owned(),
             skew_seconds: scope.number("sasl.oauthbearer.clock.skew.seconds")?,
@@ -36,9 +47,8 @@ impl Expected {
         {
             return Err("invalid token: InvalidIssuer".to_owned());
         }
-        // A token for some audience is not for a listener that expects none.
-        let has_audience = !self.audiences.is_empty() || !claims["aud"].is_null();
-        if has_audience && !required(claims, "aud", strings)?.iter().any(|audience| self.audiences.iter().any(|it| it == audience)) {
+        let is_expected = |audience: &&str| self.audiences.iter().any(|it| it == audience);
+        if !self.audiences.is_empty() && !required(claims, "aud", strings)?.iter().any(is_expected) {
             return Err("invalid token: InvalidAudience".to_owned());
         }
         if let Value::String(_) | Value::Array(_) = claims[&self.scope_claim] {
@@ -66,6 +76,16 @@ impl Expected {
         };
         Err(format!("invalid token: {fault}"))
     }
+}
+
+/// A provider may sign the tokens of other tenants and services with the same keys. As in Kafka 4.4, accepting those needs an explicit setting.
+fn allow_unverified(scope: &Scope<'_>, subject: &str) -> Result<(), String> {
+    let (expected, allow) = (format!("sasl.oauthbearer.expected.{subject}"), format!("sasl.oauthbearer.allow.unverified.{subject}"));
+    if !scope.text(&allow).eq_ignore_ascii_case("true") {
+        return Err(format!("OAUTHBEARER needs `{expected}`; set it, or accept tokens of any {subject} with `{allow}=true`"));
+    }
+    warn!(target: LOG_TARGET, "`{}` is true, so tokens of any {subject} are accepted", scope.name(&allow));
+    Ok(())
 }
 
 /// `None` if it is absent or null.

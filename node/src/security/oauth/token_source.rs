@@ -14,11 +14,20 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
+use tracing::warn;
+
+const LOG_TARGET: &str = "klamm::oauth::token_source";
 
 const TOKEN_ENDPOINT: &str = "sasl.oauthbearer.token.endpoint.url";
-/// The longest that a token is reused.
-const CACHED_SECONDS_MAX: f64 = 3600.0;
+/// A token is renewed after half its lifetime, or after this time.
+const RENEW_AFTER_MAX: Duration = Duration::from_secs(3600);
+/// A longer lifetime counts as this one.
+const LIFETIME_SECONDS_MAX: f64 = 365.0 * 86_400.0;
+/// How long a login waits for a new token while the last one is valid.
+const RENEWAL_TIME_MAX: Duration = Duration::from_secs(2);
+/// The pause after a failed renewal.
+const RENEWAL_BACKOFF: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct TokenSource {
@@ -28,8 +37,14 @@ pub(crate) struct TokenSource {
     scope: Option<String>,
     /// The SASL extensions (KIP-342), each as `\x01name=value`.
     extensions: Secret,
-    /// The last token, and until when it is reused.
-    cached: Mutex<Option<(Secret, Instant)>>,
+    cached: Mutex<Option<Cached>>,
+}
+
+#[derive(Debug)]
+struct Cached {
+    token: Secret,
+    renew_at: Instant,
+    expires: Instant,
 }
 
 impl TokenSource {
@@ -68,15 +83,29 @@ impl TokenSource {
     async fn current(&self) -> Result<Secret, String> {
         let Endpoint::Http(remote) = &self.endpoint else { return self.endpoint.get().await.map(|text| Secret::new(text.trim())) };
         let mut cached = self.cached.lock().await;
-        let (token, until) = match cached.take().filter(|(_, until)| Instant::now() < *until) {
-            Some(valid) => valid,
-            None => self.request(remote).await?,
-        };
-        *cached = Some((token.clone(), until));
-        Ok(token)
+        if let Some(last) = cached.as_mut().filter(|last| (last.renew_at..last.expires).contains(&Instant::now())) {
+            self.renew(remote, last).await;
+        }
+        match cached.as_ref().filter(|last| Instant::now() < last.expires) {
+            Some(valid) => Ok(valid.token.clone()),
+            None => Ok(cached.insert(self.request(remote).await?).token.clone()),
+        }
     }
 
-    async fn request(&self, remote: &Remote) -> Result<(Secret, Instant), String> {
+    /// Keeps the last token if the provider is down or slow.
+    async fn renew(&self, remote: &Remote, last: &mut Cached) {
+        let late = |_| Err(format!("no response within {} s", RENEWAL_TIME_MAX.as_secs()));
+        match timeout(RENEWAL_TIME_MAX, self.request(remote)).await.unwrap_or_else(late) {
+            Ok(new) => *last = new,
+            Err(why) => {
+                warn!(target: LOG_TARGET, "cannot get a new token from `{TOKEN_ENDPOINT}`: {why}; using the last one until it expires");
+                last.renew_at = Instant::now() + RENEWAL_BACKOFF;
+            }
+        }
+    }
+
+    async fn request(&self, remote: &Remote) -> Result<Cached, String> {
+        let requested = Instant::now();
         let authorization = format!("Basic {}", STANDARD.encode(self.credentials.expose()));
         let headers = [
             ("authorization", authorization.as_str()),
@@ -89,9 +118,9 @@ impl TokenSource {
         let response: Value = serde_json::from_str(&response).map_err(|_| "the response is not JSON")?;
         let token = ["access_token", "id_token"].iter().filter_map(|name| response[name].as_str()).map(str::trim).find(|it| !it.is_empty());
         let token = token.ok_or("the response has no access_token")?;
-        let seconds =
-            lifetime_seconds(&response["expires_in"], token).map_or(0.0, |seconds| (seconds / 2.0).clamp(0.0, CACHED_SECONDS_MAX));
-        Ok((Secret::new(token), Instant::now() + Duration::try_from_secs_f64(seconds).unwrap_or_default()))
+        let seconds = lifetime_seconds(&response["expires_in"], token).map_or(0.0, |seconds| seconds.clamp(0.0, LIFETIME_SECONDS_MAX));
+        let lifetime = Duration::try_from_secs_f64(seconds).unwrap_or_default();
+        Ok(Cached { token: Secret::new(token), renew_at: requested + RENEW_AFTER_MAX.min(lifetime / 2), expires: requested + lifetime })
     }
 }
 
@@ -130,5 +159,37 @@ mod tests {
         let properties = [(TOKEN_ENDPOINT, "file:///dev/null"), (jaas::KEY, &entry), ("sasl.oauthbearer.extensions", "pool=b")];
         let source = TokenSource::new(&Scope::global(&Given::of_secrets(properties.into_iter()))).unwrap();
         assert_eq!(source.token().await.unwrap().expose(), b"\x01cluster=a\x01pool=b");
+    }
+
+    /// The URL of a provider that sends these responses, one on each connection.
+    async fn provider(responses: &'static [(u16, &'static str)]) -> String {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            for (status, token) in responses {
+                let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+                while !request.ends_with(b"client_credentials") {
+                    assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
+                }
+                let body = format!(r#"{{"access_token":"{token}","expires_in":3600}}"#);
+                stream.write_all(format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes()).await.unwrap();
+            }
+        });
+        url
+    }
+
+    #[tokio::test]
+    async fn a_valid_token_is_kept_while_its_provider_is_down() {
+        let url = provider(&[(200, "first"), (503, ""), (503, ""), (200, "second")]).await;
+        let login = [("sasl.oauthbearer.client.credentials.client.id", "a"), ("sasl.oauthbearer.client.credentials.client.secret", "b")];
+        let given = Given::of_secrets(login.into_iter().chain([(TOKEN_ENDPOINT, url.as_str())]));
+        let source = TokenSource::new(&Scope::global(&given)).unwrap();
+        assert_eq!(source.token().await.unwrap().expose(), b"first");
+        source.cached.lock().await.as_mut().unwrap().renew_at = Instant::now();
+        assert_eq!(source.token().await.unwrap().expose(), b"first");
+        source.cached.lock().await.as_mut().unwrap().expires = Instant::now();
+        assert!(source.token().await.unwrap_err().contains("503"), "an expired token is not used");
+        assert_eq!(source.token().await.unwrap().expose(), b"second");
     }
 }

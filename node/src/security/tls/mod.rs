@@ -1,6 +1,7 @@
 //! TLS for one listener or one client: the handshakes, and changes of its stores while it runs.
 
 mod certificate;
+mod clients;
 mod ffi;
 mod handshake;
 mod host;
@@ -24,6 +25,7 @@ pub(crate) use trust::Trust;
 
 use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
+use crate::security::Distrust;
 use crate::sys::background;
 use crate::sys::net::encrypted::{self, Socket, Stream};
 use crate::sys::net::{Reader, Writer};
@@ -87,8 +89,9 @@ impl Tls {
     }
 
     /// Does a server's handshake on another thread.
-    pub(crate) async fn handshake(&self, socket: Socket) -> io::Result<Stream> {
-        let loaded = self.0.current();
+    pub(crate) async fn handshake(&self, socket: Socket) -> io::Result<(Stream, Distrust)> {
+        let before = self.0.current();
+        let loaded = Arc::clone(&before);
         let handshake = background::spawn(async move {
             let mut stream = loaded.context().server(socket)?;
             let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("not complete after {} s", HANDSHAKE_TIME_MAX.as_secs()));
@@ -98,12 +101,14 @@ impl Tls {
             drop(timeout(LINGER.0, tokio::io::copy(&mut socket.take(LINGER.1), &mut tokio::io::sink())).await);
             Err(error)
         });
-        handshake.await?
+        let stream = handshake.await??;
+        let distrust = Distrust(self.0.clients().add(stream.connection(), &before));
+        Ok((stream, distrust))
     }
 
     /// Secures a client's connection. Also returns the user that its certificate names.
-    pub(crate) async fn accept(&self, reader: Reader, writer: Writer) -> io::Result<(Reader, Writer, Option<String>)> {
-        let (stream, loaded) = (self.handshake(Socket::of(reader, writer)).await?, self.0.current());
+    pub(crate) async fn accept(&self, reader: Reader, writer: Writer) -> io::Result<(Reader, Writer, Option<String>, Distrust)> {
+        let ((stream, distrust), loaded) = (self.handshake(Socket::of(reader, writer)).await?, self.0.current());
         let user = stream.connection().peer_certificate().zip(loaded.settings().rules.as_ref()).map(|(certificate, rules)| {
             let subject = Certificate::new(&certificate).map_err(io::Error::other)?.subject();
             rules
@@ -111,7 +116,7 @@ impl Tls {
                 .ok_or_else(|| io::Error::other(format!("no rule in ssl.principal.mapping.rules applies to {subject:.256}")))
         });
         let (user, (reader, writer)) = (user.transpose()?, encrypted::split(stream));
-        Ok((reader, writer, user))
+        Ok((reader, writer, user, distrust))
     }
 
     /// Whether a handshake failed because the peer's certificate authority is not trusted.

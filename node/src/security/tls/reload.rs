@@ -1,5 +1,6 @@
 //! Keeps the stores in use up to date with their files and their dynamic settings. A bad store does not hold back the other one.
 
+use super::clients::Clients;
 use super::loaded::{Anchors, Keys, Loaded};
 use super::review::{self, Trigger};
 use super::settings::Settings;
@@ -19,6 +20,7 @@ pub(super) struct Reloader {
     /// Held during a reload, which may block on files. Connections need only `state`.
     reloading: Mutex<()>,
     state: Mutex<State>,
+    clients: Clients,
 }
 
 #[derive(Debug)]
@@ -33,13 +35,17 @@ impl Reloader {
     pub(super) fn start(loaded: Arc<Loaded>) -> Arc<Self> {
         log_warnings(&loaded);
         let state = Mutex::new(State { loaded, problems: Vec::new(), has_invalid_settings: false });
-        let reloader = Arc::new(Self { reloading: Mutex::default(), state });
+        let reloader = Arc::new(Self { reloading: Mutex::default(), state, clients: Clients::default() });
         background::spawn(watch(Arc::downgrade(&reloader)));
         reloader
     }
 
     pub(super) fn current(&self) -> Arc<Loaded> {
         Arc::clone(&self.state().loaded)
+    }
+
+    pub(super) fn clients(&self) -> &Clients {
+        &self.clients
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -69,6 +75,7 @@ impl Reloader {
             std::mem::replace(&mut state.problems, problems.clone())
         };
         log_change(&current, &new);
+        self.clients.verify(&new);
         problems
             .iter()
             .filter(|why| !logged.contains(why))

@@ -120,7 +120,7 @@ impl Settings {
     pub(super) fn of_listener(scope: &Scope<'_>, protocol: Protocol, usage: Usage) -> Result<Self, String> {
         const CLIENT_AUTH: &str = "ssl.client.auth";
         const RULES: &str = "ssl.principal.mapping.rules";
-        let settings = Self::of_client(scope)?;
+        let settings = Self { revocation_lists: store(scope, &["ssl.crl.location"]), ..Self::of_client(scope)? };
         if settings.key_store.is_none() {
             return Err(format!(
                 "a TLS listener needs a certificate; set `ssl.keystore.location` or `{}`",

@@ -44,7 +44,8 @@ async fn connect(client: &Tls, server: &Tls) -> io::Result<(Stream, Stream)> {
     let port = TcpListener::bind("127.0.0.1:0").await?;
     let mut stream = client.0.current().context().client("kafka.1", Socket::new(TcpStream::connect(port.local_addr()?).await?))?;
     let accepted = Socket::new(port.accept().await?.0);
-    tokio::try_join!(async move { handshake::complete(&mut stream).await.map(|()| stream) }, server.handshake(accepted))
+    let served = async { server.handshake(accepted).await.map(|(stream, _)| stream) };
+    tokio::try_join!(async move { handshake::complete(&mut stream).await.map(|()| stream) }, served)
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
+use crate::security::Distrust;
 use crate::sys::net::{Reader, Writer};
 use std::io;
 
@@ -31,7 +32,7 @@ impl Tls {
         match *self {}
     }
 
-    pub(crate) async fn accept(&self, _: Reader, _: Writer) -> io::Result<(Reader, Writer, Option<String>)> {
+    pub(crate) async fn accept(&self, _: Reader, _: Writer) -> io::Result<(Reader, Writer, Option<String>, Distrust)> {
         match *self {}
     }
 

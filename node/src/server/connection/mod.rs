@@ -108,7 +108,7 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
     let Some(revoked) = shared.gate.enter(security).await else {
         return debug!(target: LOG_TARGET, peer = %name.peer, "rejected a connection: the listener's dynamic TLS configs are not applied yet");
     };
-    let Some((reader, writer, user)) = security.accept(reader, writer, name.peer.ip()).await else { return };
+    let Some((reader, writer, user, distrust)) = security.accept(reader, writer, name.peer.ip()).await else { return };
     let login_bytes_max = security.sasl.as_ref().map(|sasl| sasl.frame_bytes_max.min(shared.frame_bytes_max));
     let (out, answers) = mpsc::unbounded_channel();
     // The driver alone keeps the channel open: when it lets go, the last answers leave and the connection ends.
@@ -124,6 +124,7 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
     let end = tokio::select! {
         biased;
         () = revoked => End::quiet("it was admitted with TLS settings that a dynamic config had replaced"),
+        why = distrust.wait() => End::fault(why),
         end = respond(shared, &flow, Sender::new(writer, shared.files.clone()), answers) => end,
         end = ask(shared, &flow, conn, Frames::new(reader, flow.moves(), shared.pool.clone()), &aside, login_bytes_max) => end,
         end = run_checks(shared, &flow, conn, to_check) => end,

@@ -6,6 +6,7 @@ pub(super) mod space;
 
 use super::format::bound::Bound;
 use super::format::bounds::{BOUNDS_FILE, Bounds};
+use super::format::deletion::{Removal, remove_folder};
 use super::tasks::lock;
 use crate::sys::fs::{AnyFile, AnyFs, is_full};
 use klamm_core::config::quorum::METADATA_FOLDER;
@@ -31,12 +32,15 @@ pub(crate) struct Dir {
     has_moved_logs: AtomicBool,
     points: RecoveryPoints,
     names: NameSyncs,
+    /// Folders of deleted logs that still hold open files.
+    busy_folders: Mutex<Vec<String>>,
 }
 
 impl Dir {
     pub(crate) fn new(id: DirId, fs: AnyFs, lock_file: Option<AnyFile>, points: BTreeMap<String, Offset>, bounds: Bounds) -> Self {
         let (offline, lock_file, has_moved_logs) = (OnceLock::new(), Mutex::new(lock_file), AtomicBool::new(false));
-        Self { id, fs, bounds, offline, lock_file, has_moved_logs, points: RecoveryPoints::new(points), names: NameSyncs::default() }
+        let (points, names, busy_folders) = (RecoveryPoints::new(points), NameSyncs::default(), Mutex::default());
+        Self { id, fs, bounds, offline, lock_file, has_moved_logs, points, names, busy_folders }
     }
 
     pub(crate) fn unlock(&self) {
@@ -73,6 +77,22 @@ impl Dir {
             return StoreFault::Full;
         }
         self.take_offline(format!("{doing} {path}: {error}"))
+    }
+
+    /// Removes the folder of a deleted log. If it is busy, each check of the free space tries again.
+    pub(crate) async fn remove_deleted_folder(&self, folder: String) {
+        match remove_folder(&self.fs, &folder).await {
+            Ok(Removal::Done) => {}
+            Ok(Removal::Busy) => lock(&self.busy_folders).push(folder),
+            Err(error) => drop(self.take_offline(format!("removing {folder}: {error}"))),
+        }
+    }
+
+    async fn remove_busy_folders(&self) {
+        let folders = std::mem::take(&mut *lock(&self.busy_folders));
+        for folder in folders {
+            self.remove_deleted_folder(folder).await;
+        }
     }
 
     /// Records that a log is synced up to `end`. For the metadata log the record is durable at once, because votes depend on it.

@@ -11,6 +11,7 @@ pub(crate) async fn check(files: &OpenFiles, dir: &Dir, has_delayed_commits: imp
     let policy = files.policy();
     files.count_check(&dir.fs);
     close_expired(files, dir, policy.delay_checks(), has_delayed_commits).await;
+    dir.remove_busy_folders().await;
     let Space { total, free } = dir.fs.space().await.map_err(|error| dir.take_offline(format!("querying free space: {error}")))?;
     if policy.is_low(free) {
         close_expired(files, dir, 0, || false).await;
@@ -54,7 +55,8 @@ mod tests {
     /// How many checks it takes until a deleted segment is closed.
     async fn checks_until_closed(policy: SpacePolicy, is_awaited: bool) -> u32 {
         let (dir, root) = Dir::temporary("retired").await;
-        let (files, region) = (OpenFiles::new(8), Region { log: LogId(0), segment: Offset::ZERO, version: 0, position: 0, len: 0 });
+        let (files, region) =
+            (OpenFiles::new(8), Region { log: LogId(0), segment: Offset::ZERO, version: 0, position: 0, len: 0, checksum: 0 });
         dir.fs.create_dir("t-0").await.unwrap();
         files.set_policy(policy);
         files.place(region.log, &dir.fs, &Permits::new(8), "t-0");

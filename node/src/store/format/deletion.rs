@@ -1,13 +1,13 @@
 //! Deleting segments and folders, and the log line for it.
 
 use super::io::{remove_if_there, sync_dir};
-use super::names::{CORRUPT, Kind, snapshot_path};
+use super::names::{CORRUPT, Kind, snapshot_path, stray_name};
 use crate::sys::fs::AnyFs;
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::index_path;
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::io;
+use std::io::{self, ErrorKind};
 
 /// Segments per line.
 const LISTED_MAX: usize = 50;
@@ -50,23 +50,45 @@ pub(crate) async fn prepare_aside(fs: &AnyFs, folder: &str, base: Offset) -> io:
     Ok(aside)
 }
 
+/// A name under which the folder can be set aside.
+pub(crate) async fn unused_stray_name(fs: &AnyFs, folder: &str) -> String {
+    let entries = fs.list("").await.unwrap_or_default();
+    let mut names = (0..=entries.len() as u64).map(|number| stray_name(folder, number));
+    names.find(|name| !entries.iter().any(|entry| entry.name == *name)).expect("some number is free")
+}
+
+/// How far the removal of a folder got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Removal {
+    Done,
+    /// NFS renames a deleted file that is still open, and refuses to unlink that name. It disappears when the file is closed.
+    Busy,
+}
+
 /// Removes a folder of files. Subfolders, such as `lost+found`, are not ours: they stay, and the folder with them.
-pub(crate) async fn remove_folder(fs: &AnyFs, folder: &str) -> io::Result<()> {
+pub(crate) async fn remove_folder(fs: &AnyFs, folder: &str) -> io::Result<Removal> {
     let folder = folder.to_owned();
     fs.together(|fs| async move { empty_folder(&fs, &folder).await }).await
 }
 
-async fn empty_folder(fs: &AnyFs, folder: &str) -> io::Result<()> {
+async fn empty_folder(fs: &AnyFs, folder: &str) -> io::Result<Removal> {
     let entries = match fs.list(folder).await {
         // A broken symbolic link.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         entries => entries?,
     };
     for entry in entries.iter().filter(|entry| !entry.is_dir) {
-        remove_if_there(fs, &format!("{folder}/{}", entry.name)).await?;
+        match remove_if_there(fs, &format!("{folder}/{}", entry.name)).await {
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => {}
+            removed => removed?,
+        }
     }
-    match fs.remove_dir(folder).await {
-        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
-        outcome => outcome,
+    let Err(error) = fs.remove_dir(folder).await else { return Ok(Removal::Done) };
+    if error.kind() == ErrorKind::NotFound {
+        Ok(Removal::Done)
+    } else if [ErrorKind::DirectoryNotEmpty, ErrorKind::AlreadyExists, ErrorKind::ResourceBusy].contains(&error.kind()) {
+        Ok(if entries.iter().any(|entry| entry.is_dir) { Removal::Done } else { Removal::Busy })
+    } else {
+        Err(error)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::checksum::{self, Checksums};
 use super::names::{COMPACTED_FILE, EPOCHS_FILE, Kind, RESTART, SWAP, offset_of};
+use super::ownership::is_log_file;
 use super::replaced::ReplacedSegment;
 use crate::sys::fs::Entry;
 use klamm_core::collections::{SortedMap, SortedSet};
@@ -57,7 +58,9 @@ impl Inventory {
                 (Some(base), _) if name.ends_with(RESTART) => inventory.restart = Some(base),
                 (Some(base), "txnindex") => drop(inventory.transaction_indexes.insert(base)),
                 (Some(base), "snapshot") => drop(inventory.snapshots.insert(base)),
-                _ if [".tmp", ".deleted", ".cleaned"].iter().any(|end| name.ends_with(end)) => inventory.junk.push(name),
+                _ if [".tmp", ".deleted", ".cleaned"].iter().any(|end| name.ends_with(end)) && is_log_file(&name) => {
+                    inventory.junk.push(name)
+                }
                 _ => {}
             }
         }

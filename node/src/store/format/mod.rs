@@ -7,6 +7,7 @@ pub(super) mod deletion;
 pub(super) mod inventory;
 pub(super) mod io;
 pub(super) mod names;
+pub(super) mod ownership;
 pub(super) mod properties;
 pub(super) mod replace;
 pub(super) mod replaced;

@@ -96,9 +96,19 @@ fn suffixed(folder: &str, suffix: &str) -> String {
     format!("{}-{partition}{suffix}", &topic[..room - partition.len() - 1])
 }
 
-/// Whether the name is `topic-partition.id-delete`.
+/// Whether the name is `topic-partition.ID-delete`.
 pub(crate) fn is_deleted_folder(name: &str) -> bool {
-    name.strip_suffix("-delete").and_then(|name| name.rsplit_once('.')).is_some_and(|(folder, _)| is_log_folder(folder))
+    name.strip_suffix("-delete").is_some_and(is_log_folder_with_id)
+}
+
+/// Whether the name is `topic-partition.ID-stray`.
+pub(crate) fn is_stray_folder(name: &str) -> bool {
+    name.strip_suffix("-stray").is_some_and(is_log_folder_with_id)
+}
+
+/// Kafka's ids have 32 hexadecimal digits too.
+fn is_log_folder_with_id(name: &str) -> bool {
+    name.rsplit_once('.').is_some_and(|(folder, id)| is_log_folder(folder) && id.len() == 32 && id.bytes().all(|c| c.is_ascii_hexdigit()))
 }
 
 #[cfg(test)]
@@ -118,6 +128,7 @@ mod tests {
         let (deleted, stray) = (deleted_name(&folder, 7), stray_name(&folder, 7));
         assert_eq!([deleted.len(), stray.len()], [NAME_BYTES_MAX; 2]);
         assert!(is_deleted_folder(&deleted) && deleted.contains("t-12."));
-        assert!(!is_deleted_folder(&stray) && !is_log_folder(&stray) && !is_deleted_folder("backup.1-delete"));
+        assert!(!is_deleted_folder(&stray) && !is_log_folder(&stray) && is_stray_folder(&stray));
+        assert!(!is_deleted_folder("backup.1-delete") && !is_deleted_folder("build-1.old-delete"));
     }
 }

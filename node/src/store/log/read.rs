@@ -1,6 +1,6 @@
 //! Reads. They overtake writes and locate batches by index and header; only a search by timestamp decodes records.
 //!
-//! Every header of a result is verified, and a result ends before the first one that is corrupt. A read that overlaps a truncation is retried.
+//! Every batch of a result is verified, and a region ends before the first one that is corrupt (docs/adr/0030). A read that overlaps a truncation is retried.
 
 use super::Log;
 use super::table::LogTable;
@@ -16,9 +16,9 @@ use crate::sys::fs::AnyFile;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::op::{Outcome, Stored};
-use klamm_core::store::{FoundTime, Located, Region, StoreFault};
+use klamm_core::store::{Checksum, FoundTime, Located, Region, StoreFault};
 use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, BatchHeader, HEADER_BYTES};
+use klamm_core::wire::batch::{BadBatch, Batch, BatchHeader, HEADER_BYTES};
 use klamm_core::wire::record::BadRecords;
 use klamm_core::{mutant, probe};
 
@@ -26,6 +26,8 @@ use klamm_core::{mutant, probe};
 const WALK_BYTES: usize = 8 << 10;
 /// The headers of a region of small batches are read in chunks of this size.
 const REGION_BYTES: usize = 64 << 10;
+/// The records of a region are read in chunks of at most this size.
+const VERIFIED_BYTES: usize = 256 << 10;
 
 /// A read that did not succeed.
 enum Failed {
@@ -50,11 +52,19 @@ struct View {
     active: bool,
 }
 
+/// What is verified of the batches in a region.
+enum Check<'a> {
+    /// Only their headers, because they are loaded afterwards. It collects the fields that no checksum covers.
+    Headers(&'a mut Vec<(Offset, LeaderEpoch)>),
+    /// All their bytes, whose checksum it collects.
+    Batches(&'a mut Checksum),
+}
+
 #[derive(Clone, Copy)]
 pub(crate) enum Query {
-    /// The bytes of whole batches from the one that holds `from` up to `until`.
+    /// The position of whole, verified batches from the one that holds `from` up to `until`.
     Locate { from: Offset, until: Offset, max_bytes: u32 },
-    /// Those batches, checked.
+    /// Those batches themselves.
     Load { from: Offset, until: Offset, max_bytes: u32 },
     /// The first record from `from` on, below `until`, whose time is at or after `time`.
     FindTime { time: Timestamp, from: Offset, until: Offset },
@@ -99,10 +109,13 @@ fn is_deleted(table: &LogTable, log: &Log, offset: Offset) -> bool {
 
 async fn read_once(log: &Log, query: Query) -> Result<Stored, Failed> {
     match query {
-        Query::Locate { from, until, max_bytes } => Ok(Stored::Located(locate(log, from, until, max_bytes, |_| {}).await?)),
+        Query::Locate { from, until, max_bytes } => {
+            let mut checksum = Checksum::default();
+            Ok(Stored::Located(locate(log, from, until, max_bytes, Check::Batches(&mut checksum)).await?))
+        }
         Query::Load { from, until, max_bytes } => {
             let mut verified = Vec::new();
-            match locate(log, from, until, max_bytes, |header| verified.push((header.base_offset, header.leader_epoch))).await? {
+            match locate(log, from, until, max_bytes, Check::Headers(&mut verified)).await? {
                 Some(located) => Ok(Stored::Loaded(load_region(log, &located, &verified).await?)),
                 None => Ok(Stored::Loaded(Vec::new())),
             }
@@ -138,14 +151,7 @@ fn view_of(log: &Log, segments: &Segments, offset: Offset) -> Option<View> {
     Some(View { segment, version, span: segments.span(&segment, end), active })
 }
 
-/// `visit` gets the verified header of each batch in the region.
-async fn locate(
-    log: &Log,
-    from: Offset,
-    until: Offset,
-    max_bytes: u32,
-    visit: impl FnMut(&BatchHeader),
-) -> Result<Option<Located>, Failed> {
+async fn locate(log: &Log, from: Offset, until: Offset, max_bytes: u32, mut check: Check<'_>) -> Result<Option<Located>, Failed> {
     let mut want = from;
     loop {
         let view = {
@@ -173,9 +179,10 @@ async fn locate(
             return Ok(None);
         }
         let position = cursor.position();
-        let next = extend(log, &mut cursor, &view, header, until, max_bytes, visit).await.map_err(failed)?;
+        let next = extend(log, &mut cursor, &view, header, until, max_bytes, &mut check).await.map_err(failed)?;
         let len = u32::try_from(cursor.position() - position).expect("bounded by u32, or by one batch");
-        let region = Region { log: log.id, segment: view.segment.base, version: view.version, position, len };
+        let checksum = if let Check::Batches(checksum) = check { checksum.value() } else { 0 };
+        let region = Region { log: log.id, segment: view.segment.base, version: view.version, position, len, checksum };
         return Ok(Some(Located { region, first: header.base_offset, next }));
     }
 }
@@ -236,19 +243,23 @@ async fn extend(
     mut header: BatchHeader,
     until: Offset,
     max_bytes: u32,
-    mut visit: impl FnMut(&BatchHeader),
+    check: &mut Check<'_>,
 ) -> Result<Offset, Unreadable> {
     let start = cursor.position();
-    let limit = (start + u64::from(max_bytes)).min(view.segment.bytes);
-    let (file, len) = (cursor.window().file(), usize::try_from(limit - start).expect("at most max_bytes"));
+    let limit = (start + u64::from(max_bytes.max(header.bytes))).min(view.segment.bytes);
+    let (file, len) = (cursor.window().file(), usize::try_from(limit - start).expect("at most 32 bits"));
     // One read from the disk, instead of one for each header.
     if len > WALK_BYTES {
         log.permits().pacer().warm(file, start, len).await.map_err(Unreadable::Io)?;
     }
+    let is_large = matches!(check, Check::Batches(_)) && len > REGION_BYTES;
+    let _permit = if is_large { Some(log.permits().acquire(Activity::Verify).await) } else { None };
     loop {
-        visit(&header);
-        cursor.skip(&header);
-        cursor.window().set_chunk(if header.bytes as usize >= WALK_BYTES { HEADER_BYTES } else { REGION_BYTES.min(len) });
+        match check.pass(log, cursor, &header, len).await {
+            Ok(()) => {}
+            Err(why) if cursor.position() == start => return Err(why),
+            Err(_) => return Ok(cursor.offset()),
+        }
         header = match cursor.peek().await {
             Ok(Some(next)) if cursor.position() + u64::from(next.bytes) <= limit && next.next_offset() <= until => next,
             Ok(Some(next)) => return Ok(next.base_offset),
@@ -257,6 +268,36 @@ async fn extend(
             // The batches so far may have no other copy, so the next read reports the corruption. It may also be the length of the last one.
             Err(_) => return cursor.check_previous().await.map(|()| cursor.offset()),
         };
+    }
+}
+
+impl Check<'_> {
+    /// Moves the cursor past the next batch of a region of up to `len` bytes, unless that batch is corrupt.
+    async fn pass(&mut self, log: &Log, cursor: &mut Cursor, header: &BatchHeader, len: usize) -> Result<(), Unreadable> {
+        let (position, window) = (cursor.position(), cursor.window());
+        match self {
+            Self::Headers(verified) => {
+                verified.push((header.base_offset, header.leader_epoch));
+                window.set_chunk(if header.bytes as usize >= WALK_BYTES { HEADER_BYTES } else { REGION_BYTES.min(len) });
+            }
+            Self::Batches(checksum) => {
+                // With equal chunks, the last one does not reach far beyond the region.
+                window.set_chunk(len.div_ceil(len.div_ceil(VERIFIED_BYTES)));
+                let mut extended = **checksum;
+                let is_trusted = if log.is_metadata() { mutant!(CorruptMetadataSent) } else { mutant!(CorruptBatchSent) };
+                match window.verify(position, header, &mut extended).await {
+                    Err(Unreadable::Bad(BadBatch::Crc { .. })) if is_trusted => {}
+                    verified => verified?,
+                }
+                **checksum = extended;
+                // The next batch may be outside the region, so only its header is read, unless small batches make that wasteful.
+                if header.bytes as usize >= WALK_BYTES {
+                    window.set_chunk(HEADER_BYTES);
+                }
+            }
+        }
+        cursor.skip(header);
+        Ok(())
     }
 }
 

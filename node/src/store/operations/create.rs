@@ -2,9 +2,10 @@
 
 use crate::store::directory::Dir;
 use crate::store::format::bound::Bound;
-use crate::store::format::deletion::remove_folder;
+use crate::store::format::deletion::{remove_folder, unused_stray_name};
 use crate::store::format::io::{sync_dir, sync_file};
 use crate::store::format::names::{Kind, deleted_name};
+use crate::store::format::ownership::holds_no_log;
 use crate::store::format::properties::encode_topic;
 use crate::store::log::Log;
 use crate::store::permits::Activity;
@@ -62,5 +63,12 @@ async fn fill_folder(fs: &AnyFs, folder: &str, hidden: &str, topic: Uuid) -> io:
     // It is empty, so only its name must be synced.
     fs.open(&Kind::Log.path(hidden, Offset::ZERO), Open::New).await?;
     sync_dir(fs, hidden).await?;
+    let renamed = fs.rename(hidden, folder).await;
+    if renamed.is_ok() || !holds_no_log(fs, folder).await {
+        return renamed;
+    }
+    let aside = unused_stray_name(fs, folder).await;
+    tracing::warn!("{folder}: renaming a folder of that name, which holds no log, to {aside}");
+    fs.rename(folder, &aside).await?;
     fs.rename(hidden, folder).await
 }

@@ -2,9 +2,9 @@
 
 use crate::store::commit::Committer;
 use crate::store::completions::Operation;
-use crate::store::format::deletion::{log_deletion, remove_folder};
+use crate::store::format::deletion::{log_deletion, unused_stray_name};
 use crate::store::format::io::{sync_dir, sync_file};
-use crate::store::format::names::{deleted_name, stray_name};
+use crate::store::format::names::deleted_name;
 use crate::store::log::{FileOp, Log, LogTable};
 use crate::store::permits::Activity;
 use crate::sys::fs::Open;
@@ -18,7 +18,7 @@ use tracing::warn;
 /// Durably renames the log's folder and completes `op`. Then it removes the folder, unless it is only set `aside`.
 pub(crate) async fn delete(committer: &Arc<Committer>, table: &LogTable, log: &Arc<Log>, op: Operation, aside: bool) {
     committer.release(log).await;
-    let hidden = if aside { unused_stray_name(log).await } else { deleted_name(&log.folder, log.id.0) };
+    let hidden = if aside { unused_stray_name(&log.dir.fs, &log.folder).await } else { deleted_name(&log.folder, log.id.0) };
     let outcome = rename_folder(log, &hidden, aside).await;
     table.end_deletion(log);
     log.cx.files.forget_log(log.id);
@@ -26,18 +26,9 @@ pub(crate) async fn delete(committer: &Arc<Committer>, table: &LogTable, log: &A
     log.idle.notify();
     let is_renamed = outcome.is_ok();
     log.finish(op, outcome);
-    if is_renamed
-        && !aside
-        && let Err(error) = remove_folder(&log.dir.fs, &hidden).await
-    {
-        log.dir.take_offline(format!("removing {hidden}: {error}"));
+    if is_renamed && !aside {
+        log.dir.remove_deleted_folder(hidden).await;
     }
-}
-
-async fn unused_stray_name(log: &Log) -> String {
-    let entries = log.dir.fs.list("").await.unwrap_or_default();
-    let mut names = (0..=entries.len() as u64).map(|number| stray_name(&log.folder, number));
-    names.find(|name| !entries.iter().any(|entry| entry.name == *name)).expect("some number is free")
 }
 
 async fn rename_folder(log: &Log, hidden: &str, aside: bool) -> Outcome {

@@ -4,6 +4,7 @@ use crate::store::pacer::Pacer;
 use crate::sys::fs::AnyFile;
 use bytes::Bytes;
 use klamm_core::id::{LeaderEpoch, Offset};
+use klamm_core::store::Checksum;
 use klamm_core::wire::batch::{BadBatch, Batch, BatchHeader, CRC_FROM, HEADER_BYTES};
 use std::fmt;
 use std::io;
@@ -100,19 +101,46 @@ impl Window {
     /// The header of the batch at `position`, its checksum compared.
     pub(crate) async fn checked(&mut self, position: u64) -> Result<BatchHeader, Unreadable> {
         let header = self.header(position).await?;
-        let end = position + u64::from(header.bytes);
-        let mut at = position + CRC_FROM as u64;
-        let mut actual = 0;
-        while at < end {
-            let want = usize::try_from(end - at).expect("a batch is below 4 GiB").min(PIECE_BYTES);
-            let piece = self.bytes(at, want).await?;
-            actual = crc32c::crc32c_append(actual, &piece);
-            at += want as u64;
+        self.compare_checksum(position, &header, PIECE_BYTES, |_| {}).await?;
+        Ok(header)
+    }
+
+    /// Verifies the batch at `position`, which must still have `header`, and adds its bytes to `region`. It holds one chunk at a time.
+    pub(crate) async fn verify(&mut self, position: u64, header: &BatchHeader, region: &mut Checksum) -> Result<(), Unreadable> {
+        let head = self.bytes(position, HEADER_BYTES).await?;
+        let again = BatchHeader::read(&head).map_err(Unreadable::Bad)?;
+        if again != *header {
+            return Err(Unreadable::Astray { base: again.base_offset, after: header.base_offset });
         }
+        region.update(&head[..CRC_FROM]);
+        drop(head);
+        self.compare_checksum(position, header, self.chunk, |piece| region.update(piece)).await
+    }
+
+    /// Reads at most `piece_bytes` at a time, and shows each piece to `visit`.
+    async fn compare_checksum(
+        &mut self,
+        position: u64,
+        header: &BatchHeader,
+        piece_bytes: usize,
+        mut visit: impl FnMut(&[u8]),
+    ) -> Result<(), Unreadable> {
+        let end = position + u64::from(header.bytes);
+        let (mut at, mut checksum) = (position + CRC_FROM as u64, Checksum::default());
+        while at < end {
+            let buffered = self.at..self.at + self.bytes.len() as u64;
+            let piece_end = if buffered.contains(&at) { buffered.end } else { at + piece_bytes as u64 };
+            let len = usize::try_from(piece_end.min(end) - at).expect("a batch is below 4 GiB");
+            let piece = self.bytes(at, len).await?;
+            checksum.update(&piece);
+            visit(&piece);
+            at += len as u64;
+        }
+        let actual = checksum.value();
         if actual != header.crc {
             return Err(Unreadable::Bad(BadBatch::Crc { stored: header.crc, actual }));
         }
-        Ok(header)
+        Ok(())
     }
 
     /// The whole batch at `position`, its checksum compared.

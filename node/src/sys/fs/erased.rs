@@ -114,6 +114,7 @@ pub(crate) trait DynFs: Send + Sync {
     fn space(&self) -> Io<'_, Space>;
     fn modified<'a>(&'a self, path: &'a str) -> Boxed<'a, Option<Timestamp>>;
     fn keep_spare(&self) -> Boxed<'_, ()>;
+    fn make_private(&self, names: Vec<String>) -> Boxed<'_, ()>;
     fn clock(&self) -> Duration;
 }
 
@@ -172,6 +173,9 @@ impl<F: Fs> DynFs for Erased<F> {
     }
     fn keep_spare(&self) -> Boxed<'_, ()> {
         Box::pin(self.0.keep_spare())
+    }
+    fn make_private(&self, names: Vec<String>) -> Boxed<'_, ()> {
+        Box::pin(self.0.make_private(names))
     }
     fn clock(&self) -> Duration {
         self.0.clock()

@@ -4,7 +4,7 @@
 use klamm_core::collections::SortedSet;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -29,7 +29,7 @@ impl Lock {
         if fs::metadata(path).is_ok_and(|meta| held.contains(&id_of(meta))) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        let file = super::private::file().create(true).truncate(false).open(path)?;
         let id = id_of(file.metadata()?);
         match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
             // POSIX allows either EACCES or EAGAIN for a conflict.

@@ -4,13 +4,17 @@
 //! file's contents and length by `File::sync`, and directory entries (created, renamed, removed) by `Fs::sync_dir`.
 //!
 //! The real implementation retries two errors that are not disk failures: running out of file descriptors (`shortage`), and a full disk if
-//! the write may use the spare space (`spare`). It keeps no error state.
+//! the write may use the spare space (`spare`). It keeps no error state. Other users get no access to what it creates (`private`).
 
+#[cfg(not(madsim))]
+mod capacity;
 mod erased;
 #[cfg(not(madsim))]
 mod lock;
 #[cfg(not(madsim))]
 mod preallocate;
+#[cfg(not(madsim))]
+pub(crate) mod private;
 #[cfg(not(madsim))]
 mod shortage;
 #[cfg(not(madsim))]
@@ -100,6 +104,10 @@ pub trait Fs: Clone + Send + Sync + 'static {
     fn keep_spare(&self) -> impl Future<Output = ()> + Send {
         async {}
     }
+    /// Takes the access of other users from the root, and from these files and folders in it.
+    fn make_private(&self, _names: Vec<String>) -> impl Future<Output = ()> + Send {
+        async {}
+    }
     /// Opens an existing segment to restore acknowledged records. Unlike new records, these may use the space that was set aside.
     fn open_to_restore(&self, path: &str) -> impl Future<Output = io::Result<Self::File>> + Send {
         self.open(path, Open::Existing)
@@ -124,11 +132,11 @@ pub trait File: Clone + Send + Sync + 'static {
     fn set_len(&self, len: u64) -> impl Future<Output = io::Result<()>> + Send;
     /// Makes bytes and length durable (`fdatasync`).
     fn sync(&self) -> impl Future<Output = io::Result<()>> + Send;
-    /// Whether `len` bytes from byte `at` can be read without waiting for the disk, as far as can be told at once. What takes memory only says yes.
+    /// Whether `len` bytes from byte `at` can be read without waiting for the disk, as far as that can be told at once.
     fn is_warm(&self, _at: u64, _len: usize) -> bool {
         true
     }
-    /// Has those bytes in memory when it ends, as far as the file reaches, so that who sends them need not wait for the disk.
+    /// Brings those bytes into memory, as far as the file reaches.
     fn warm(&self, _at: u64, _len: usize) -> impl Future<Output = io::Result<()>> + Send {
         async { Ok(()) }
     }
@@ -151,10 +159,11 @@ pub use real::{Disk, DiskFile};
 
 #[cfg(not(madsim))]
 mod real {
+    use super::capacity::Capacity;
     use super::lock::Lock;
-    use super::spare::{Claim, SPARE_FILE, Spare};
+    use super::spare::{Claim, Spare, is_spare_file, spare_files};
     use super::threads::{Closer, Threads};
-    use super::{Entry, File, Fs, Open, Space, preallocate, shortage};
+    use super::{Entry, File, Fs, Open, Space, preallocate, private, shortage};
     use crate::sys::syscalls;
     use crate::telemetry::latency::Histogram;
     use bytes::Bytes;
@@ -162,7 +171,7 @@ mod real {
     use klamm_core::time::Timestamp;
     use rustix::buffer::spare_capacity;
     use rustix::io::{pread, pwritev};
-    use std::fs::{self, OpenOptions};
+    use std::fs;
     use std::io::{self, IoSlice};
     use std::mem::MaybeUninit;
     use std::ops::ControlFlow;
@@ -173,6 +182,7 @@ mod real {
     use std::sync::{Arc, LazyLock};
     use std::task::{Context, Poll, Waker};
     use std::time::{Duration, Instant, UNIX_EPOCH};
+    use tracing::warn;
 
     /// Reads up to this size are tried in place, if the page cache has them; larger ones go to a thread at once.
     const READ_IN_PLACE_BYTES: usize = 64 << 10;
@@ -192,6 +202,7 @@ mod real {
         syncs: Arc<Histogram>,
         spare: Arc<Spare>,
         seems_full: Arc<AtomicBool>,
+        lacks_inodes: Arc<AtomicBool>,
     }
 
     /// A file of the real file system.
@@ -231,7 +242,7 @@ mod real {
         /// As the file system says.
         pub fn new(root: impl Into<PathBuf>) -> io::Result<Self> {
             let root = root.into();
-            fs::create_dir_all(&root)?;
+            private::folder().recursive(true).create(&root)?;
             Ok(Self::as_is(root))
         }
 
@@ -240,7 +251,7 @@ mod real {
         pub fn as_is(root: impl Into<PathBuf>) -> Self {
             let root = root.into();
             let (spare, from) = (Arc::new(Spare::new(&root)), Thread::Shared(Arc::new(Threads::new())));
-            Self { root, from, syncs: Arc::default(), spare, seems_full: Arc::default() }
+            Self { root, from, syncs: Arc::default(), spare, seems_full: Arc::default(), lacks_inodes: Arc::default() }
         }
 
         /// How long the syncs of its files took.
@@ -343,8 +354,8 @@ mod real {
 
         async fn open(&self, path: &str, how: Open) -> io::Result<DiskFile> {
             let (claim, path, spare) = (Claim::of(path), self.path(path), Arc::clone(&self.spare));
-            let mut options = OpenOptions::new();
-            options.read(true).write(true).create_new(how == Open::New).create(how == Open::Empty).truncate(how == Open::Empty);
+            let mut options = private::file();
+            options.create_new(how == Open::New).create(how == Open::Empty).truncate(how == Open::Empty);
             // Deleting the records of an active segment needs a new, empty one.
             let claim_to_create = if claim == Claim::Nothing { Claim::Half } else { claim };
             let file = self.from.wait_to_open(move || spare.retry(claim_to_create, || options.open(&path))).await?;
@@ -367,7 +378,7 @@ mod real {
 
         async fn create_dir(&self, path: &str) -> io::Result<()> {
             let path = self.path(path);
-            self.from.wait(move || fs::create_dir(path)).await
+            self.from.wait(move || private::folder().create(path)).await
         }
 
         async fn remove_dir(&self, path: &str) -> io::Result<()> {
@@ -388,7 +399,11 @@ mod real {
 
         async fn space(&self) -> io::Result<Space> {
             let root = self.root.clone();
-            let space = self.from.wait(move || space(&root)).await?;
+            let capacity = self.from.wait(move || Capacity::of(&root)).await?;
+            let (space, lacked_inodes) = (capacity.space(), self.lacks_inodes.swap(capacity.lacks_inodes(), Ordering::Relaxed));
+            if capacity.lacks_inodes() && !lacked_inodes {
+                warn!("log directory {} is running out of inodes, so it counts as full; delete files or topics there", self.root.display());
+            }
             Ok(if self.seems_full.load(Ordering::Relaxed) { Space { free: 0, ..space } } else { space })
         }
 
@@ -414,7 +429,14 @@ mod real {
             if !self.spare.is_complete() {
                 let (root, spare) = (self.root.clone(), Arc::clone(&self.spare));
                 // The next call tries again; a failing disk is reported by the writes that matter.
-                let _ = self.from.wait(move || spare.replenish(space(&root)?.free)).await;
+                let _ = self.from.wait(move || spare.replenish(Capacity::of(&root)?.space().free)).await;
+            }
+        }
+
+        async fn make_private(&self, names: Vec<String>) {
+            let root = self.root.clone();
+            if let Err(error) = self.from.wait(move || make_private(&root, names)).await {
+                warn!("other users may be able to read {}: {error}; run `chmod -R o=` on it as its owner", self.root.display());
             }
         }
     }
@@ -515,7 +537,7 @@ mod real {
             };
             match if meta.is_symlink() { fs::metadata(entry.path()) } else { Ok(meta) } {
                 Ok(meta) if meta.is_dir() => entries.push(Entry { name, is_dir: true, len: 0 }),
-                Ok(meta) if meta.is_file() && name != SPARE_FILE => entries.push(Entry { name, is_dir: false, len: meta.len() }),
+                Ok(meta) if meta.is_file() && !is_spare_file(&name) => entries.push(Entry { name, is_dir: false, len: meta.len() }),
                 Ok(_) => {}
                 // A broken link may stand for a partition or a segment on a disk that is not mounted. It is listed as one, so that using it fails.
                 Err(_) => entries.push(Entry { name, is_dir: is_root, len: 0 }),
@@ -525,10 +547,16 @@ mod real {
         Ok(entries)
     }
 
-    fn space(root: &Path) -> io::Result<Space> {
-        let stat = rustix::fs::statvfs(root)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-        Ok(Space { total: bytes(stat.f_blocks), free: bytes(stat.f_bavail) })
+    /// Either a private root or private entries suffice. The root of a volume often belongs to another user.
+    fn make_private(root: &Path, names: Vec<String>) -> io::Result<()> {
+        let mut entries = Ok(());
+        for name in names.into_iter().chain(spare_files()) {
+            match private::revoke_with_files(&root.join(name)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => entries = Err(error),
+                Ok(()) | Err(_) => {}
+            }
+        }
+        private::revoke(root).or(entries)
     }
 
     fn write_all(file: &fs::File, mut at: u64, pieces: &[Bytes]) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! The network interface: bind, accept, connect, read, write, flush, and sending a file region. It has a real and a madsim implementation.
 //!
 //! Real sockets are split without a lock, and use vectored writes and `sendfile`. Under `--cfg madsim`, bytes are sent only on a flush, and
-//! a region is read in pieces as the connection drains, which exposes truncation or deletion during a send.
+//! there is no `sendfile`: a region is read in pieces as the connection drains, which exposes truncation or deletion during a send.
 
 mod race;
 #[cfg(not(madsim))]

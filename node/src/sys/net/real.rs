@@ -210,30 +210,28 @@ impl Writer {
         }
     }
 
-    /// Sends up to `len` bytes of `file` from `position` on, which without TLS are not copied through the process; returns how many went.
-    ///
-    /// # Errors
-    /// `UnexpectedEof` if the file ends at or before `position`; else the connection broke.
-    pub async fn send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<usize> {
-        loop {
-            match self.try_send_file(file, position, len).await? {
-                Some(sent) => return Ok(sent),
-                None => self.writable().await?,
-            }
+    /// Writes as much of `bytes` as the socket takes without waiting. `None` if it is full.
+    pub(crate) async fn try_write(&mut self, bytes: &[u8]) -> io::Result<Option<usize>> {
+        match &mut self.0 {
+            Writing::Plain(half) => unless_full(half.try_write(bytes)),
+            #[cfg(feature = "http")]
+            Writing::Encrypted(half) => std::future::poll_fn(|cx| half.try_write(cx, bytes).into()).await,
         }
     }
 
-    /// Like `send_file`, but returns `None` instead of waiting when the socket is full.
-    pub(crate) async fn try_send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<Option<usize>> {
-        let socket: &TcpStream = match &mut self.0 {
-            Writing::Plain(half) => (*half).as_ref(),
+    /// Like `try_write`, for up to `len` bytes of a file, which are not copied through the process.
+    ///
+    /// # Errors
+    /// `Unsupported` if the connection or the system cannot do that; `UnexpectedEof` if the file ends at or before `position`.
+    pub(crate) fn try_send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<Option<usize>> {
+        let socket: &TcpStream = match &self.0 {
+            Writing::Plain(half) => half.as_ref(),
             #[cfg(feature = "http")]
-            Writing::Encrypted(half) => return std::future::poll_fn(|cx| half.try_send_file(cx, file.as_fd(), position, len).into()).await,
+            Writing::Encrypted(_) => return Err(io::ErrorKind::Unsupported.into()),
         };
         match socket.try_io(Interest::WRITABLE, || syscalls::send_file(socket.as_fd(), file.as_fd(), position, len)) {
             Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
-            Err(full) if full.kind() == io::ErrorKind::WouldBlock => Ok(None),
-            sent => sent.map(Some),
+            sent => unless_full(sent),
         }
     }
 
@@ -244,6 +242,13 @@ impl Writer {
             #[cfg(feature = "http")]
             Writing::Encrypted(half) => half.flush().await,
         }
+    }
+}
+
+fn unless_full(sent: io::Result<usize>) -> io::Result<Option<usize>> {
+    match sent {
+        Err(full) if full.kind() == io::ErrorKind::WouldBlock => Ok(None),
+        sent => sent.map(Some),
     }
 }
 

@@ -47,7 +47,7 @@ pub struct Writer {
 pub trait Sendable: fs::File {}
 impl<F: fs::File> Sendable for F {}
 
-/// How much of a region is read at a time.
+/// How much of a region is sent at a time.
 const PIECE_BYTES: usize = 16 << 10;
 /// One write in so many takes only a part, as a full socket does, and that part travels alone.
 const PARTIAL_ONE_IN: u32 = 8;
@@ -247,27 +247,20 @@ impl Writer {
         }
     }
 
-    /// Sends up to `len` bytes of `file` from `position` on, read only now; returns how many went.
-    ///
-    /// # Errors
-    /// `UnexpectedEof` if the file ends at or before `position`; what the disk says; else the connection broke.
-    pub async fn send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<usize> {
-        let room = self.room().await?;
-        let piece = file.read_at(position, len.min(PIECE_BYTES).min(room)).await?;
-        if piece.is_empty() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        self.send(&[IoSlice::new(&piece)], piece.len()).await?;
-        self.flush().await?;
-        Ok(piece.len())
-    }
-
-    /// Like `send_file`, but returns `None` if the socket is full.
-    pub(crate) async fn try_send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<Option<usize>> {
-        if self.wire.outgoing.room() == 0 {
+    /// Writes as much of `bytes` as the socket takes. `None` if it is full.
+    pub(crate) async fn try_write(&mut self, bytes: &[u8]) -> io::Result<Option<usize>> {
+        let len = bytes.len().min(PIECE_BYTES).min(self.wire.outgoing.room());
+        if len == 0 {
             return Ok(None);
         }
-        self.send_file(file, position, len).await.map(Some)
+        self.send(&[IoSlice::new(&bytes[..len])], len).await?;
+        self.flush().await?;
+        Ok(Some(len))
+    }
+
+    /// Always `Unsupported`: the simulated disk has no page cache that would keep the verified bytes.
+    pub(crate) fn try_send_file(&mut self, _: &impl Sendable, _: u64, _: usize) -> io::Result<Option<usize>> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Waits until the socket takes more.

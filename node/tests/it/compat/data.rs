@@ -12,11 +12,11 @@ use klamm::clock::Clock;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::consumer::{self, Consumer, Isolation, Reset};
 use klamm_core::client::io::Common;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use klamm_core::wire::api::list_groups::ListGroupsRequest;
 use klamm_core::wire::api::offset_fetch::OffsetFetchRequest;
 use klamm_core::wire::record::Record;
-use klamm_core::wire::{Request, Response};
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
@@ -105,6 +105,12 @@ fn format_version_8_opens_whole() {
     }
 }
 
+/// Its registrations carry settings, and its checkpoints the high watermark of the metadata log.
+#[tokio::test(flavor = "multi_thread")]
+async fn format_version_9_opens_whole() {
+    assert_opens_whole("format-9").await;
+}
+
 #[test]
 fn a_directory_of_kafka_3_9_is_taken_over() {
     assert_serves_kafkas_data("kafka-3.9", "last written by Apache Kafka");
@@ -124,7 +130,7 @@ fn assert_serves_kafkas_data(fixture: &str, reported: &str) {
             |line: &str| klamm(&terminal, &format!("consume {line} -f %o -b {address}"), "").expect("it reads").replace('\n', " ");
         // The last record follows an open transaction, which has timed out.
         assert_eq!(offsets("txn --from-beginning --read-committed -n 5"), "0 4 8 12 17 ");
-        assert_eq!(offsets("txn --from-beginning -e"), "0 2 4 6 8 10 12 14 16 17 ");
+        assert_eq!(offsets("txn --from-beginning -e --read-uncommitted"), "0 2 4 6 8 10 12 14 16 17 ");
         assert_eq!(offsets("compacted --from-beginning -e"), "7 8 9 10 11 ");
         assert_eq!(offsets("plain -p 0 --from-beginning -e").split_whitespace().count(), 28);
         let group = klamm(&terminal, &format!("group describe txn-group -b {address}"), "").expect("the group exists");
@@ -185,7 +191,9 @@ async fn contents(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
 async fn configs(admin: &mut Admin, topic: &str) -> Result<Vec<String>, String> {
     let resource = DescribeConfigsResource { resource_type: TOPIC_RESOURCE, resource_name: topic.to_owned(), configuration_keys: None };
     let request = DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
-    let Response::DescribeConfigs(response) = admin.ask(Request::DescribeConfigs(request), 4).await? else { panic!("wrong response type") };
+    let Response::DescribeConfigs(response) = admin.send(Request::DescribeConfigs(request), 4).await? else {
+        panic!("wrong response type")
+    };
     let entries = response.results.into_iter().flat_map(|result| result.configs);
     let dynamic = entries.filter(|entry| DYNAMIC_SOURCES.contains(&entry.config_source));
     Ok(dynamic.map(|entry| format!("config {topic} {}={}", entry.name, entry.value.unwrap_or_default())).collect())
@@ -193,12 +201,12 @@ async fn configs(admin: &mut Admin, topic: &str) -> Result<Vec<String>, String> 
 
 async fn groups(admin: &mut Admin) -> Result<Vec<String>, String> {
     let request = Request::ListGroups(ListGroupsRequest::default());
-    let Response::ListGroups(listed) = admin.ask(request, 5).await? else { panic!("wrong response type") };
+    let Response::ListGroups(listed) = admin.send(request, 5).await? else { panic!("wrong response type") };
     let mut lines = Vec::new();
     for group in listed.groups {
         lines.push(format!("group {} {}", group.group_id, group.group_type));
         let request = OffsetFetchRequest { group_id: group.group_id.clone(), topics: None, ..OffsetFetchRequest::default() };
-        let Response::OffsetFetch(offsets) = admin.ask(Request::OffsetFetch(request), 7).await? else { panic!("wrong response type") };
+        let Response::OffsetFetch(offsets) = admin.send(Request::OffsetFetch(request), 7).await? else { panic!("wrong response type") };
         for topic in offsets.topics {
             for partition in topic.partitions {
                 lines

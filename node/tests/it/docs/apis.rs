@@ -3,7 +3,7 @@
 use super::{assert_page_is_current, table};
 use crate::node::{Folder, ask, at, start, stop};
 use klamm_core::protocol::ApiKey;
-use klamm_core::wire::Response;
+use klamm_core::protocol::Response;
 use klamm_core::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use klamm_core::wire::api::metadata::MetadataRequest;
 

@@ -7,9 +7,10 @@ use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Only a failing test waits this long.
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
@@ -42,8 +43,24 @@ impl Server {
     /// Responds with 200, no body and `Connection: close`, and closes at once.
     pub(super) fn http(tls: Option<Arc<ServerConfig>>) -> Self {
         Self::start(move |stream, transcript| match &tls {
-            Some(tls) => http(encrypted(tls, stream), transcript),
-            None => http(stream, transcript),
+            Some(tls) => http(encrypted(tls, stream), transcript, "200 OK"),
+            None => http(stream, transcript, "200 OK"),
+        })
+    }
+
+    /// Takes `burst` requests, and then none until it has had no request for a second. Only those that it takes have a transcript.
+    pub(super) fn rate_limited(burst: u32) -> Self {
+        let state = Mutex::new((Instant::now(), burst));
+        Self::start(move |stream, transcript| {
+            let (last, left) = &mut *state.lock().expect("one thread");
+            if std::mem::replace(last, Instant::now()).elapsed() >= Duration::from_secs(1) {
+                *left = burst;
+            }
+            if *left == 0 {
+                return http(stream, &mut String::new(), "429 Too Many Requests\r\nRetry-After: 1");
+            }
+            *left -= 1;
+            http(stream, transcript, "200 OK")
         })
     }
 
@@ -89,12 +106,12 @@ fn encrypted(tls: &Arc<ServerConfig>, stream: TcpStream) -> impl Read + Write {
     StreamOwned::new(ServerConnection::new(tls.clone()).expect("a valid configuration"), stream)
 }
 
-fn http(stream: impl Read + Write, transcript: &mut String) -> io::Result<()> {
+fn http(stream: impl Read + Write, transcript: &mut String, status: &str) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     while !transcript.ends_with("\r\n\r\n") && stream.read_line(transcript)? > 0 {}
     let length = transcript.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).unwrap_or(0);
     stream.by_ref().take(length).read_to_string(transcript)?;
-    stream.get_mut().write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")?;
+    stream.get_mut().write_all(format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n").as_bytes())?;
     stream.get_mut().flush()
 }
 

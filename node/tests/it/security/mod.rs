@@ -2,8 +2,10 @@
 
 mod commands;
 mod dynamic;
+mod http;
 mod logins;
 mod oauth;
+mod revocation;
 mod startup;
 mod tls;
 

@@ -103,6 +103,34 @@ async fn only_a_valid_token_of_the_provider_is_accepted() {
     }
 }
 
+#[test]
+fn a_key_set_needs_an_expected_issuer_and_audience() {
+    let (site, provider) = (Site::new("oauth-expected", ""), Provider::new());
+    site.write("keys", provider.keys().to_string());
+    site.write("token", provider.token("ES256", "iss", "stranger".into()));
+    let file = |key: &str, name: &str| format!("sasl.oauthbearer.{key}.endpoint.url=file://{}\n", site.path(name).display());
+    let configure = |lines: &[&str]| {
+        let sasl = "listener.security.protocol.map=L:SASL_PLAINTEXT\nsasl.enabled.mechanisms=OAUTHBEARER
+                    sasl.mechanism.inter.broker.protocol=OAUTHBEARER\n";
+        let lines: String = lines.iter().map(|line| format!("sasl.oauthbearer.{line}\n")).collect();
+        site.write("server.properties", format!("{NODE}{sasl}{}{}{lines}", file("jwks", "keys"), file("token", "token")));
+    };
+    let incomplete: [(&[&str], &str); 4] = [
+        (&["expected.audience=klamm"], "issuer"),
+        (&["expected.issuer=", "expected.audience=klamm", "allow.unverified.audience=true"], "issuer"),
+        (&["expected.issuer=provider", "expected.audience=,"], "audience"),
+        (&["allow.unverified.issuer=true", "allow.unverified.audience=false"], "audience"),
+    ];
+    for (lines, missing) in incomplete {
+        configure(lines);
+        assert_contains(&site.run(&mut site.command("check")).unwrap_err(), &[&format!("needs `sasl.oauthbearer.expected.{missing}`")]);
+    }
+    configure(&["allow.unverified.issuer=true", "allow.unverified.audience=true"]);
+    let (_node, address) = start(&site);
+    site.write("client.properties", format!("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER\n{}", file("token", "token")));
+    klamm(&site, &format!("topic list -b {address} -F client.properties"), "").unwrap();
+}
+
 /// A node whose provider uses HTTPS and serves the files of `served`.
 struct Remote {
     served: Site,
@@ -126,6 +154,7 @@ impl Remote {
         let properties = format!(
             "{NODE}listener.security.protocol.map=L:SASL_PLAINTEXT\nsasl.enabled.mechanisms=OAUTHBEARER
              sasl.mechanism.inter.broker.protocol=OAUTHBEARER\nsasl.oauthbearer.expected.audience=klamm
+             sasl.oauthbearer.expected.issuer=provider
              sasl.oauthbearer.jwks.endpoint.url={url}/{keys_path}\nsasl.oauthbearer.jwks.endpoint.refresh.ms=1
              {login} clientId=node ssl.truststore.location=trusted.crt;"
         );

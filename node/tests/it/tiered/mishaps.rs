@@ -5,12 +5,12 @@ use crate::node::ask;
 use bytes::Bytes;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::{Request, Response};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -172,7 +172,7 @@ fn retention_continues_while_segments_cannot_be_written() {
     tiered.produce(20..40);
     tiered.until("uploads fail", || tiered.metric("klamm_remote_failing_partitions") == 1);
 
-    tiered.run("topic configure t --set retention.ms=60000").unwrap();
+    tiered.run("topic configure t --set retention.ms=100").unwrap();
     tiered.until("the records expire", || tiered.offset(EARLIEST) == Some(40));
 }
 

@@ -1,7 +1,7 @@
 //! Reads the cluster's facts, and waits for metadata changes to reach every broker.
 
 use super::{Client, FAULT_POLL, Failure, NAMESPACE, Outcome, To};
-use crate::model::cluster::{Cluster, Configs, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use crate::model::cluster::{Cluster, Configs, MIN_ISR, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use crate::model::{Partition, TopicPartition};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::BrokerId;
@@ -37,6 +37,17 @@ fn metadata_request(names: Vec<String>) -> MetadataRequest {
     MetadataRequest { topics: Some(topics), allow_auto_topic_creation: false, ..Default::default() }
 }
 
+/// Replaces a topic's own `min.insync.replicas` by the value below it. Returns whether it had one.
+fn remove_own_min_isr(configs: &mut Configs) -> bool {
+    const TOPIC_SOURCE: i8 = 1;
+    let Some(config) = configs.get_mut(MIN_ISR).filter(|it| it.config_source == TOPIC_SOURCE) else { return false };
+    config.synonyms.retain(|it| it.source != TOPIC_SOURCE);
+    if let Some(below) = config.synonyms.first() {
+        (config.value, config.config_source) = (below.value.clone(), below.source);
+    }
+    true
+}
+
 impl Client<'_> {
     /// Reads the cluster's facts, creates the barrier topic, and waits until the coordinators have loaded.
     pub(crate) async fn connect(&mut self) -> Outcome {
@@ -51,13 +62,15 @@ impl Client<'_> {
         created.topics.iter().try_for_each(|it| succeeded(it.error_code, "create a topic"))?;
         let first = self.brokers()[0];
         let broker_configs = self.configs(first, BROKER_RESOURCE, first.to_string(), None).await?;
-        let topic_defaults = self.configs(first, TOPIC_RESOURCE, self.barrier_topic(), None).await?;
+        let mut topic_defaults = self.configs(first, TOPIC_RESOURCE, self.barrier_topic(), None).await?;
+        let needs_majority = remove_own_min_isr(&mut topic_defaults);
         // A broker that has just started may not know the finalized features yet. One that knows the new topic does.
         let api_versions = self.unchecked(To::Broker(first), self.newest(ApiKey::ApiVersions), hello).await?;
         let quotas = self.unchecked(To::Any, 0, DescribeClientQuotasRequest::default()).await?;
         let is_generated = |name: &Option<String>| name.as_ref().is_some_and(|name| name.starts_with(NAMESPACE));
         let has_quotas = quotas.entries.is_none_or(|all| all.iter().any(|it| !it.entity.iter().any(|it| is_generated(&it.entity_name))));
-        self.set_cluster(Cluster { api_versions, broker_configs, topic_defaults, has_quotas, ..Cluster::clone(&self.model().cluster) });
+        let known = Cluster::clone(&self.model().cluster);
+        self.set_cluster(Cluster { api_versions, broker_configs, topic_defaults, needs_majority, has_quotas, ..known });
 
         self.barrier().await?;
         self.await_coordinators().await

@@ -46,7 +46,6 @@ const UNAVAILABLE: &[ErrorCode] = &[
 
 /// Why a sequence did not pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Failure {
     /// The cluster did something that the model does not allow.
     Violation(String),

@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub(crate) const TRANSACTIONS_TOPIC: &str = "__transaction_state";
+pub(crate) const MIN_ISR: &str = "min.insync.replicas";
 
 /// Described configs with their synonyms, by name.
 pub(crate) type Configs = BTreeMap<String, DescribeConfigsResourceResult>;
@@ -25,6 +26,8 @@ pub(crate) struct Cluster {
     pub broker_configs: Configs,
     /// The configs of a topic that sets none.
     pub topic_defaults: Configs,
+    /// Whether a new topic with several replicas gets a majority of them as its own `min.insync.replicas`, as on klamm if that is unset.
+    pub needs_majority: bool,
     /// The leader of each partition of the offsets topic.
     pub group_coordinators: Vec<BrokerId>,
     /// The leader of each partition of the transaction state topic.

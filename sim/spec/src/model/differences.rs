@@ -85,7 +85,7 @@ impl Model {
         !self.is_klamm()
     }
 
-    fn is_klamm(&self) -> bool {
+    pub(crate) fn is_klamm(&self) -> bool {
         self.cluster.broker_configs.contains_key("log.durability")
     }
 }

@@ -12,7 +12,7 @@ mod transactions;
 
 use super::Oracle;
 use crate::model::reference::records_of;
-use crate::plan::current::{Fault, Plan};
+use crate::plan::current::Plan;
 use crate::workload::group_deletions::GroupDeletions;
 use abandoned::Abandoned;
 use fencing::{Fencing, Received};
@@ -78,8 +78,7 @@ fn states_of(batch: &Batch) -> impl Iterator<Item = (String, State)> {
 impl Oracle {
     /// Switches these checks on.
     pub(crate) fn follow_coordinators(&mut self, plan: &Plan, deletions: GroupDeletions) {
-        let jumps = plan.faults.iter().map(|(_, fault)| if let Fault::ClockJump(by @ ..0) = fault { *by } else { 0 });
-        let setback_ms = jumps.fold(0, i64::saturating_sub);
+        let setback_ms = plan.believed_clock_error_ms();
         let expiration_ms = plan.transactions().map_or(EXPIRATION_MS, |knobs| knobs.id_expiration_ms).cast_signed();
         self.coordinators = Some(Box::new(Coordinators { setback_ms, expiration_ms, deletions, ..Coordinators::default() }));
     }

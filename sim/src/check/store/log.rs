@@ -173,7 +173,7 @@ impl Log {
         self.segments.values_mut().rev().take_while(|segment| segment.end() > from).try_for_each(|segment| segment.promise(evidence, end))
     }
 
-    /// A corrupt header must fail a `Load`. A `Locate` does not compare checksums, so it is checked only on a disk without corruption.
+    /// A corrupt header must fail a `Load`. A `Locate` may have read another sector, so its region is checked only on a disk without corruption.
     #[expect(clippy::wildcard_enum_match_arm, reason = "reads have no other results")]
     fn is_right_read(&self, image: Image<'_>, offsets: Range<Offset>, before: Before, result: &Stored) -> bool {
         let is_stable =

@@ -8,6 +8,7 @@ use klamm_core::controller::features::TRANSACTION_FEATURE;
 use klamm_core::id::CallId;
 use klamm_core::partition::METADATA_TOPIC;
 use klamm_core::protocol::{ApiKey, Request, Response};
+use klamm_core::wire::api::fetch::KlammClock;
 
 /// The newest versions of Kafka 3.9, where klamm's are newer.
 const KAFKA_3_9: [(ApiKey, i16); 6] = [
@@ -77,6 +78,9 @@ impl KafkaDialect {
                 second.0 += UNKNOWN_PARTITION;
             }
         } else if let Request::Fetch(fetch) = request {
+            if self.lacks_extensions && self.is_kafka(sender) {
+                fetch.klamm_clock = KlammClock::default();
+            }
             // Kafka's quorum neither sets nor reads these limits.
             for topic in fetch.topics.iter_mut().filter(|topic| topic.topic_id == View::METADATA.topic) {
                 fetch.min_bytes = 0;

@@ -17,7 +17,6 @@ pub use proposals::Proposal;
 pub use swap::Swaps;
 pub use triggered_crash::{TriggeredCrash, TriggeredCrash as Ambush};
 
-use super::client::ClientId;
 use super::link::{LinkId, Links, ToNode};
 use super::node::Node;
 use super::pace::Timeline;
@@ -27,6 +26,7 @@ use crate::random::Random as _;
 pub use crate::report::outcome::Counts;
 use crate::report::{Recorder, State};
 use crate::world::actor::Actor;
+use crate::world::actor::ClientId;
 use crate::world::bucket::Pending;
 use crate::world::chance::{Chance, Matter};
 use crate::world::trace::Trace;
@@ -247,6 +247,11 @@ impl Mesh {
         host.node.advertise(id, host.home);
     }
 
+    /// See [`Node::set_mistake`].
+    pub(crate) fn set_mistake(&mut self, id: u32, mistake: Option<crate::plan::current::Mistake>) -> bool {
+        self.hosts.get_mut(&id).expect("a node of this mesh").node.set_mistake(mistake)
+    }
+
     /// A node that is down gets the next address of `node-7.1`, `node-7.2`, …, and tells others of that one. Its name, `node-7`, always leads to it.
     pub fn relocate(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
@@ -461,7 +466,7 @@ impl Mesh {
         self.hosts[&id].clock.now(self.timeline.now())
     }
 
-    fn client_now(&self) -> Now {
+    pub(crate) fn client_now(&self) -> Now {
         Clock::default().now(self.timeline.now())
     }
 }

@@ -357,7 +357,6 @@ impl Mesh {
             }
             // Flow control is the business of the driver, which the madsim tier runs.
             Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } => {}
-            _ => unreachable!("the mesh handles every effect"),
         }
         None
     }
@@ -368,7 +367,9 @@ impl Mesh {
         self.end_calls_of(id, true);
         match &why {
             Halt::Stopped => self.turns(id, State::Closing, "shutting down on request"),
-            Halt::Unregistered { why } | Halt::DirsOffline { why } | Halt::Metadata { why } => self.turns(id, State::Down, why),
+            Halt::Unregistered { why } | Halt::Misconfigured { why } | Halt::DirsOffline { why } | Halt::Metadata { why } => {
+                self.turns(id, State::Down, why)
+            }
         }
         let node = &mut self.hosts.get_mut(&id).expect("a node of this mesh").node;
         match why {
@@ -376,7 +377,7 @@ impl Mesh {
                 node.close();
                 None
             }
-            Halt::Unregistered { why } | Halt::DirsOffline { why } | Halt::Metadata { why } => {
+            Halt::Unregistered { why } | Halt::Misconfigured { why } | Halt::DirsOffline { why } | Halt::Metadata { why } => {
                 node.crash(false);
                 Some(Step::Halted(id, why))
             }

@@ -234,7 +234,6 @@ impl Node {
             }
             StoreOp::Discard { .. } | StoreOp::Roll { .. } => Stored::Done,
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: 1 << 40 },
-            other => unreachable!("unhandled operation {other:?}"),
         })
     }
 
@@ -243,8 +242,14 @@ impl Node {
         let batches: Vec<&Batch> = self.logs.get(&log)?.inside(from, until).collect();
         let (first, last) = batches.first().zip(batches.last())?;
         let base = first.header().base_offset;
-        let region =
-            Region { log, segment: base, version: 0, position: base.0.unsigned_abs(), len: u32::try_from(batches.len()).expect("few") };
+        let region = Region {
+            log,
+            segment: base,
+            version: 0,
+            position: base.0.unsigned_abs(),
+            len: u32::try_from(batches.len()).expect("few"),
+            checksum: 0,
+        };
         Some(Located { region, first: base, next: last.header().next_offset() })
     }
 
@@ -318,6 +323,8 @@ impl Machine for Broker {
             }
             // Only compaction reads it.
             "metadata_confirmed" => Take::Skip,
+            // Nothing expires in this model.
+            "cluster_time" | "clocks" | "klamm_clock" | "write_times" | "uncertainty_ms" => Take::Skip,
             "Instant" => Take::Instant,
             "CallId" => Take::Open(0),
             "ConnId" => Take::Scope,

@@ -77,7 +77,7 @@ impl State {
             Effect::Halt { why } => return Err(format!("node {} halted: {}", id(i), show::halt(&why))),
             Effect::Close { why, .. } => return Err(format!("node {} closed a connection: {why}", id(i))),
             Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } | Effect::Note { .. } => {}
-            Effect::Remote { .. } | _ => unreachable!("the model has no bucket, and handles every other effect"),
+            Effect::Remote { .. } => unreachable!("the model has no bucket"),
         }
         Ok(())
     }

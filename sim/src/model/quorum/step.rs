@@ -65,7 +65,6 @@ impl State {
                 self.unpark(i);
             }
             Action::Change { .. } => return Err("the voter set changed without a request".to_owned()),
-            _ => unreachable!("the model handles every action"),
         }
         Ok(())
     }

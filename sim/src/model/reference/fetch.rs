@@ -170,10 +170,8 @@ impl Read<'_> {
         if self.batches.len() > 1 && bytes > self.wanted.partition_max_bytes.into() {
             return Err(format!("a fetch returned {bytes} bytes, with partition_max_bytes={}", self.wanted.partition_max_bytes));
         }
-        let next = log.reads(from..self.end(), &self.batches, is_compacted(self.name))?;
-        // Records are sent unchecked. A client stops at a batch that fails its checksum.
-        let due = next..if is_compacted(self.name) { self.result.high_watermark } else { next.plus(1) };
-        if self.rest != BadBatch::Short && !by.is_corrupt(&format!("{}-{}", self.name, self.id.index), due) {
+        log.reads(from..self.end(), &self.batches, is_compacted(self.name))?;
+        if self.rest != BadBatch::Short {
             return Err(format!("a corrupt batch was sent [{}]", self.rest));
         }
         if self.is_read_committed { self.check_transactions(log) } else { Ok(()) }

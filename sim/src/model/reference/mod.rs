@@ -19,7 +19,6 @@ use klamm_core::protocol::{ApiKey, Request, Response};
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::{Record, Records};
 use log::Logs;
-use std::ops::Range;
 
 /// More than any batch of a run holds.
 const RECORDS_BYTES_MAX: usize = 64 << 20;
@@ -40,8 +39,6 @@ pub(crate) trait Answerer {
     fn uploaded(&self, _: PartitionId) -> Offset {
         Offset::ZERO
     }
-    /// Whether corruption was injected into its replica at one of these offsets.
-    fn is_corrupt(&self, folder: &str, offsets: Range<Offset>) -> bool;
 }
 
 /// A client's request that waits for its answer.

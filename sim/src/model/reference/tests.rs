@@ -33,10 +33,6 @@ impl Answerer for Node {
     fn leads(&self, _: PartitionId) -> Option<LeaderEpoch> {
         self.0
     }
-
-    fn is_corrupt(&self, _: &str, _: Range<Offset>) -> bool {
-        false
-    }
 }
 
 fn batch(at: i64, key: impl Into<Bytes>, value: Option<Bytes>) -> Batch {

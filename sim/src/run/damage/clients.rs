@@ -27,6 +27,8 @@ pub(super) const INTACT: u32 = 2;
 /// The node that has to catch up.
 pub(super) const LAGGING: u32 = 3;
 pub(super) const HOUR_MS: i64 = 3_600_000;
+/// Fresh records are dated ahead, so that a `retention.ms` of 1 deletes only the old ones.
+const DATED_AHEAD_MS: i64 = 50 * 60_000;
 const SEGMENT_BYTES: usize = 600;
 const TRANSACTIONAL_ID: &str = "writer";
 
@@ -182,7 +184,7 @@ impl Clients {
         let is_transactional = producer == Producer::Transactional;
         let mut cases: Vec<_> =
             cases.iter_mut().filter(|it| producer == Producer::Filler || it.topic.is_transactional == is_transactional).collect();
-        let time = Timestamp(cluster.client(async |script| Ok(script.wall()))?.0 - age_ms);
+        let time = Timestamp(cluster.client(async |script| Ok(script.wall()))?.0 + DATED_AHEAD_MS - age_ms);
         let mut builder = BatchBuilder::new(Compression::None, None);
         payloads.iter().for_each(|payload| builder.push(time, payload));
         let producer = &mut self.producers[producer as usize];

@@ -48,11 +48,12 @@ pub(super) struct Consumer {
 }
 
 impl Consumer {
-    /// Stops at a batch with a wrong checksum. Fails if it gets a wrong record or passes over one.
+    /// Fails if it gets a corrupt batch or a wrong record, or passes over a record.
     pub(super) fn consume(&mut self, ledger: &Ledger, data: &PartitionData) -> Outcome {
         let mut listed = data.aborted_transactions.clone().unwrap_or_default();
         let mut aborting: BTreeSet<ProducerId> = BTreeSet::new();
-        for batch in Batch::readable(&data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default()).0 {
+        let bytes = data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
+        for batch in Batch::all(&bytes).map_err(|bad| format!("CORRUPT: a corrupt batch is served [{bad}]"))? {
             let header = batch.header();
             aborting.extend(listed.extract_if(.., |it| it.first_offset <= header.last_offset()).map(|it| it.producer_id));
             for record in Records::of(&batch, usize::MAX).map_err(|why| format!("{why:?}"))? {

@@ -37,7 +37,6 @@ pub struct Trial {
 
 /// The result of a [`Trial`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Findings {
     /// What went wrong, and after which flip. Empty if the trial has passed.
     pub failures: Vec<String>,

@@ -14,6 +14,7 @@ use klamm_core::log::Log;
 use klamm_core::partition::{OFFSETS_TOPIC, Partition, TRANSACTIONS_TOPIC};
 use klamm_core::rng::Rng;
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
+use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use klamm_core::wire::api::elect_leaders::ElectLeadersRequest;
 use std::time::Duration;
 
@@ -89,7 +90,7 @@ impl Scenario {
         self.cluster.stop(LAGGING)?;
         // Compaction keeps the last five batches of a producer in the sealed segments, so fewer rounds would leave no gap.
         (0..4).try_for_each(|_| clients.write_round(&mut self.cluster, &mut self.cases))?;
-        configure_topics(&mut self.cluster, "retention.ms", 3 * HOUR_MS)?;
+        self.delete_first_record()?;
         configure_topics(&mut self.cluster, COMPACTION_LAG, 0)?;
         self.require("the first cleanup", &[VICTIM, INTACT], |cluster, node, case| is_cleaned_up(cluster, node, case, Offset(1)));
         configure_topics(&mut self.cluster, COMPACTION_LAG, 24 * HOUR_MS)?;
@@ -276,11 +277,21 @@ impl Scenario {
         self.clean_up()
     }
 
+    fn delete_first_record(&mut self) -> Outcome {
+        for (topic, index) in self.cases.iter().map(|case| case.name) {
+            let leader = self.cluster.leader((topic, index)).ok_or_else(|| format!("{topic}-{index} has no leader"))?;
+            let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(index), offset: Offset(1) }];
+            let topics = vec![DeleteRecordsTopic { name: topic.to_owned(), partitions }];
+            self.cluster.call(leader, DeleteRecordsRequest { topics, timeout_ms: 0 })?;
+        }
+        Ok(())
+    }
+
     fn clean_up(&mut self) -> Outcome {
         if self.shared.as_ref().is_some_and(|target| target.exists == Exists::DuringMove) {
             throttle_moves(&mut self.cluster, 1 << 30)?;
         }
-        configure_topics(&mut self.cluster, "retention.ms", HOUR_MS)?;
+        configure_topics(&mut self.cluster, "retention.ms", 1)?;
         configure_topics(&mut self.cluster, COMPACTION_LAG, 0)?;
         self.attempt(&[VICTIM], |cluster, node, case| is_cleaned_up(cluster, node, case, FIRST_FRESH));
         Ok(())

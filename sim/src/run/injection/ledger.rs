@@ -49,6 +49,11 @@ impl Ledger {
         if why.contains("the log is corrupt") && (bites.rotten > 0 || self.counts.get("spoil").is_some_and(|(_, applied)| *applied > 0)) {
             return Ok(false);
         }
+        if why.contains(klamm_core::security::MISSING_AUTHORIZER)
+            && self.counts.get("misconfigure").is_some_and(|(_, applied)| *applied > 0)
+        {
+            return Ok(false);
+        }
         // A halt is heard of when the last answers have left, which may be after room was made.
         let was_full = self.is_filled || bites.full > self.full_excused;
         self.full_excused = bites.full;

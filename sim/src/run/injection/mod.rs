@@ -4,11 +4,13 @@ mod after_restart;
 mod corrupt_file;
 mod corrupt_segment;
 mod ledger;
+mod old_disks;
 
 pub(super) use after_restart::{Relay, recall, relay};
 pub(super) use corrupt_file::{restore_state_file, spoil};
 pub(super) use corrupt_segment::{delete_corrupt_files, rot};
 pub(super) use ledger::{Ledger, totals};
+pub(super) use old_disks::{NodeCopy, OldDisks, RETRY as ROLLBACK_RETRY, Rollback};
 
 use crate::plan::SECOND;
 use crate::plan::current::Plan;

@@ -1,11 +1,11 @@
 //! Injects the plan's faults into whole nodes, and ends them.
 
 use super::{Alarm, End, NodeState, Party, Runner, host, observe};
-use crate::plan::current::Fault;
+use crate::plan::current::{Fault, Mistake};
 use crate::plan::security::SASL_PORT;
-use crate::plan::{NODE, controller_endpoint, nodes};
+use crate::plan::{NODE, controller_endpoint, mistakes, nodes};
 use crate::random::Random as _;
-use crate::run::injection::{self, ROLLING_PAUSE, Relay};
+use crate::run::injection::{self, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Relay, Rollback};
 use crate::workload::clients;
 use crate::world::disk::Stall;
 use klamm::net::weather::{self, Barrier};
@@ -24,7 +24,7 @@ const RESET_WITHIN: u64 = 20_000;
 impl Runner {
     pub(super) async fn inject(&mut self, at: usize) {
         let (_, fault) = self.plan.faults[at];
-        let node = if let Fault::Rot { node, .. } = fault { node } else { self.some_node() };
+        let node = fault.target(self.plan.nodes).unwrap_or_else(|| self.some_node());
         self.state(node).ledger.planned(fault.name());
         let (from, until) = (self.now(), self.now() + fault.lasts().unwrap_or(0));
         self.recorder.keep(|recording| recording.band((from, until), (node, None), fault.name(), fault.words()));
@@ -75,12 +75,19 @@ impl Runner {
         let held = std::mem::take(&mut self.alarms);
         for (at, alarm) in held {
             match alarm {
-                Alarm::Resume(_) | Alarm::Mend(..) | Alarm::Unstall(..) => self.ring(alarm).await,
+                Alarm::Correct(_) | Alarm::Resume(_) | Alarm::Mend(..) | Alarm::Unstall(..) => self.ring(alarm).await,
                 Alarm::Start(_) => drop(self.alarms.insert(at, alarm)),
                 Alarm::Inject(_) | Alarm::Restart(..) | Alarm::Recall(..) | Alarm::Unslow(_) | Alarm::Empty(_) | Alarm::Repair(_) => {}
+                Alarm::RollBack => {}
             }
         }
         self.states.values_mut().for_each(NodeState::heal);
+    }
+
+    /// Replaces a node's file, and restarts it.
+    pub(super) fn reconfigure(&mut self, node: u32, mistake: Option<Mistake>) {
+        self.states[&node].host.reconfigure(&self.plan, mistake);
+        self.state(node).restart(injection::HALTED_DOWN);
     }
 
     /// A node, by chance.
@@ -108,6 +115,13 @@ impl Runner {
                 );
             }
             Fault::Restart { down } => return state.restart(down),
+            Fault::Misconfigure { mistake, lasts } => {
+                if !observe::oracle(|oracle| mistakes::can_be_noticed(oracle.image(), node)) {
+                    return false;
+                }
+                self.reconfigure(node, Some(mistake));
+                self.alarm(now + lasts, Alarm::Correct(node));
+            }
             Fault::Pause(lasts) => self.pause(machine, now + lasts),
             Fault::PauseClient(lasts) => return client.map(|client| self.pause(client.machine, now + lasts)).is_some(),
             Fault::Cut(lasts) => return self.cut(node, client, now + lasts),
@@ -151,6 +165,12 @@ impl Runner {
                 self.alarm(now + lasts, Alarm::Empty(node));
             }
             Fault::ClockJump(by) => state.host.jump_clock(by),
+            Fault::WrongClock { by, restarts, .. } => {
+                state.host.jump_clock(by);
+                if restarts {
+                    state.restart(injection::HALTED_DOWN);
+                }
+            }
             Fault::Drift(by) => {
                 state.host.drift(by);
                 return state.restart(injection::HALTED_DOWN);
@@ -235,6 +255,18 @@ impl Runner {
             Fault::Wipe { down } | Fault::WipeVoter { down } | Fault::LoseSecondDisk { down, .. } => {
                 return self.lose_disks(fault, down).await;
             }
+            Fault::OldCopy { age, .. } => {
+                let Some(victim) = OldDisks::choose(&self.plan, &mut self.rng) else { return false };
+                let disks = self.state(victim).host.disks();
+                self.old_disks.set_copy(fault, observe::oracle(|oracle| NodeCopy::take(victim, &disks, oracle)));
+                self.alarm(now + age, Alarm::RollBack);
+                return false;
+            }
+            Fault::EmptyVoters { .. } => {
+                self.old_disks.set_empty_majority(fault, &mut self.rng);
+                self.roll_back();
+                return false;
+            }
             Fault::Spoil { what, pick } => {
                 self.at_start.push((what, pick));
                 return false;
@@ -242,6 +274,21 @@ impl Runner {
             Fault::RebootInProposal { .. } | Fault::Garble { .. } | Fault::Relocate => unreachable!("a plan of whole nodes has none"),
         }
         true
+    }
+
+    /// Puts the copies of disks back, as soon as the cluster can survive that.
+    pub(super) fn roll_back(&mut self) {
+        let rollback = observe::oracle(|oracle| self.old_disks.take_rollback(&self.plan, oracle, &mut self.rng));
+        let Some(Rollback { name, downs, copies }) = rollback else { return self.alarm(self.now() + ROLLBACK_RETRY, Alarm::RollBack) };
+        for (node, down) in downs {
+            self.state(node).down = down;
+            self.go_down(node, End::Crash);
+        }
+        self.state(NODE).ledger.bit(name);
+        for copy in copies {
+            let disks = self.state(copy.node).host.disks();
+            observe::oracle(|oracle| copy.put_back(&disks, oracle));
+        }
     }
 
     /// A broker or a voter, by chance, loses its disks or the second of them, if that takes nothing from the cluster for ever.

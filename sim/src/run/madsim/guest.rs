@@ -93,7 +93,6 @@ impl Machine for Puppet {
             // The actor takes that for granted as soon as it has sent something.
             Input::Written { .. } => return,
             Input::App(never) => match never {},
-            _ => unreachable!("the driver has no other inputs"),
         };
         self.actor.handle(now, input);
     }

@@ -2,7 +2,7 @@
 
 use super::pace::Pace;
 use crate::check::at_rest::Resources;
-use crate::plan::current::Plan;
+use crate::plan::current::{Mistake, Plan};
 use crate::plan::security::{SASL_LISTENER, SASL_PORT, SESSION};
 use crate::plan::{CLUSTER, LOG_DIRS, nodes};
 use crate::world::disk::{Bites, Disk};
@@ -60,7 +60,7 @@ pub(super) fn idle_max(plan: &Plan) -> Option<Duration> {
 /// The machine.
 pub(super) struct Host {
     number: u32,
-    config: Config,
+    config: Mutex<Config>,
     sizes: Sizes,
     seed: u64,
     bucket: Option<Arc<dyn Bucket>>,
@@ -82,7 +82,7 @@ impl Host {
         let sizes = Sizes { tail_bytes: plan.tail_bytes, reserve_bytes: nodes::RESERVE_BYTES, store: nodes::store_options(plan) };
         Self {
             number,
-            config: configure(plan, number),
+            config: Mutex::new(configure(plan, number, None)),
             sizes,
             seed: nodes::seed_of(plan, number),
             bucket: None,
@@ -100,6 +100,11 @@ impl Host {
 
     pub(super) fn with_bucket(self, bucket: Option<Arc<dyn Bucket>>) -> Self {
         Self { bucket, ..self }
+    }
+
+    /// Replaces the file for its next start.
+    pub(super) fn reconfigure(&self, plan: &Plan, mistake: Option<Mistake>) {
+        *self.config.lock().expect("nothing panics holding it") = configure(plan, self.number, mistake);
     }
 
     /// Its disks, in the life that is under way or comes next.
@@ -198,7 +203,8 @@ impl Host {
             }),
         };
         let mut stop = self.stop.subscribe();
-        let mut node = Node::start_with_bucket(&self.config, Security::load(&self.config)?, world, self.bucket.clone()).await?;
+        let config = self.config.lock().expect("nothing panics holding it").clone();
+        let mut node = Node::start_with_bucket(&config, Security::load(&config)?, world, self.bucket.clone()).await?;
         *self.viewer.lock().expect("nothing panics holding it") = Some(node.viewer());
         let stopped = tokio::select! {
             biased;
@@ -228,7 +234,7 @@ pub(super) fn build(madsim: &Handle, host: &Arc<Host>) -> NodeId {
     madsim.create_node().name(name).ip(ip).init(live).build().id()
 }
 
-fn configure(plan: &Plan, node: u32) -> Config {
+fn configure(plan: &Plan, node: u32, mistake: Option<Mistake>) -> Config {
     let mut given = Given::default();
     let host = name(node);
     let (clients, quorum) = (format!("PLAINTEXT://{host}:9092"), format!("CONTROLLER://{host}:9093"));
@@ -244,6 +250,10 @@ fn configure(plan: &Plan, node: u32) -> Config {
     let mut of_plan = nodes::properties(plan, node);
     of_plan.push(("queued.max.request.bytes", REQUEST_MEMORY.to_string()));
     of_plan.extend(idle_max(plan).map(|limit| ("connections.max.idle.ms", limit.as_millis().to_string())));
+    for (key, value) in mistake.into_iter().flat_map(Mistake::edits) {
+        of_plan.retain(|(name, _)| *name != key);
+        of_plan.extend(value.map(|value| (key, value)));
+    }
     let of_sasl = plan.security().into_iter().flat_map(|_| sasl_properties());
     for (key, value) in own.into_iter().chain(of_plan).chain(of_sasl) {
         given.option(&format!("{key}={value}")).expect("it has an equals sign");

@@ -15,8 +15,6 @@ mod sight;
 mod sockets;
 mod tier;
 
-pub use crate::compat::faults::madsim::{record, run};
-
 use crate::check::Oracle;
 use crate::check::features::Features;
 use crate::cluster::mesh::{Counts, Swaps};
@@ -109,6 +107,8 @@ enum Alarm {
     Restart(u32, u64),
     /// The same, just after it has started.
     Recall(u32, u64),
+    /// A node restarts with its correct file.
+    Correct(u32),
     Resume(NodeId),
     /// What one machine sends reaches the other again.
     Mend(Party, Party),
@@ -117,6 +117,7 @@ enum Alarm {
     Empty(u32),
     /// A node's second disk works again.
     Repair(u32),
+    RollBack,
 }
 
 /// How a node's process ends.
@@ -157,6 +158,7 @@ struct Runner {
     next_alarm: u64,
     /// What the next node that starts is to find spoilt.
     at_start: Vec<(Spoilt, u64)>,
+    old_disks: injection::OldDisks,
     /// Connections that were reset.
     torn: u64,
     violations: Vec<String>,
@@ -201,6 +203,7 @@ impl Runner {
             alarms: BTreeMap::new(),
             next_alarm: 0,
             at_start: Vec::new(),
+            old_disks: injection::OldDisks::default(),
             torn: 0,
             violations: Vec::new(),
             is_healed: false,
@@ -213,6 +216,7 @@ impl Runner {
         runner.recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
         let mut oracle = Oracle::new(nodes::first_voters(&runner.plan), runner.plan.durability);
         oracle.follow(&runner.plan, runner.book.borrow().operations.clone());
+        oracle.follow_time(&runner.plan, runner.clock.now().wall);
         oracle.follow_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
         oracle.follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
         runner.plan.nodes().for_each(|node| oracle.formatted(node, nodes::directory(node)));
@@ -233,9 +237,10 @@ impl Runner {
     }
 
     /// Makes a node on a disk that was just formatted, and starts it.
-    async fn start_node(&self, node: u32, tell: &mpsc::UnboundedSender<News>) -> NodeState {
+    async fn start_node(&mut self, node: u32, tell: &mpsc::UnboundedSender<News>) -> NodeState {
         let pace = Arc::new(Pace::new(node, Chance::of_seed(self.plan.seed), self.clock.clone(), self.log.clone(), tell.clone()));
         let disks = self.formatted(node, &pace, (0..).zip(nodes::directories(&self.plan, node, 0, 0))).await;
+        observe::oracle(|oracle| self.old_disks.on_formatted(&self.plan, node, &disks, oracle));
         self.book.borrow_mut().disks.insert(nodes::owner(node).node, nodes::directory(node));
         let bucket = observe::oracle(|oracle| oracle.bucket().cloned()).map(|bucket| bucket::Client::of(bucket, &self.clock));
         let host = Arc::new(Host::new(&self.plan, node, disks, pace, tell.clone()).with_bucket(bucket));
@@ -345,6 +350,8 @@ impl Runner {
                     self.state(node).ledger.bit("recall");
                 }
             }
+            Alarm::RollBack => self.roll_back(),
+            Alarm::Correct(node) => self.reconfigure(node, None),
             Alarm::Resume(machine) => self.madsim.resume(machine),
             Alarm::Mend(one, other) => Self::mend(one, other),
             Alarm::Unslow(node) => self.states[&node].host.pace().slow_down(1.0),

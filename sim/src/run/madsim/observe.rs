@@ -144,7 +144,6 @@ impl Observed {
                     oracle.compare_files(node, view, &known.host.disks(), Some(log));
                 }
             }
-            _ => {}
         }
     }
 }

@@ -3,9 +3,9 @@
 use super::{Alarm, NodeState, Runner, formatted, with_second};
 use crate::cluster::mesh::{Garble, TriggeredCrash};
 use crate::plan::current::Fault;
-use crate::plan::{NODE, SECOND, nodes};
+use crate::plan::{NODE, SECOND, mistakes, nodes};
 use crate::random::Random as _;
-use crate::run::injection::{self, ROLLING_PAUSE, Relay};
+use crate::run::injection::{self, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Relay, Rollback};
 use crate::world::chance::Matter;
 use crate::world::disk::{Bites, Stall};
 use klamm_core::config::quorum::METADATA_FOLDER;
@@ -16,7 +16,7 @@ impl Runner {
         let (time, fault) = self.plan.faults[at];
         (self.fault_time, self.rng) = (time, self.chance.rng(Matter::Strike { at: time }));
         let now = self.mesh.now();
-        let node = if let Fault::Rot { node, .. } = fault { node } else { self.some_node() };
+        let node = fault.target(self.plan.nodes).unwrap_or_else(|| self.some_node());
         // The metadata of the active controller is never old.
         let is_exempt = matches!(fault, Fault::Laggards { .. }) && self.active_controller() == Some(node);
         let node = if is_exempt { self.another(node) } else { node };
@@ -30,6 +30,7 @@ impl Runner {
         self.recorder.keep(|recording| recording.band((now, until), (node, None), fault.name(), fault.words()));
         let up = self.mesh.node(node).broker().is_some();
         let client = self.some_client();
+        let is_noticed = mistakes::can_be_noticed(self.mesh.oracle().image(), node);
         match fault {
             Fault::Kill { after, down } | Fault::PowerLoss { after, down } if up => {
                 self.state(node).down = down;
@@ -48,6 +49,13 @@ impl Runner {
                 self.state(node).ledger.bit(fault.name());
             }
             Fault::Restart { .. } => {}
+            Fault::Misconfigure { mistake, lasts } if is_noticed => {
+                self.mesh.set_mistake(node, Some(mistake));
+                self.restart(node, injection::HALTED_DOWN);
+                self.alarm(now + lasts, Alarm::Correct(node));
+                self.state(node).ledger.bit(fault.name());
+            }
+            Fault::Misconfigure { .. } => {}
             Fault::Pause(lasts) => {
                 self.mesh.pause(node, now + lasts);
                 self.state(node).ledger.bit(fault.name());
@@ -125,6 +133,24 @@ impl Runner {
                 self.mesh.arm_crash(node, TriggeredCrash { salt, victim, after, power });
             }
             Fault::ClockJump(by) => {
+                self.mesh.jump_clock(node, by);
+                self.state(node).ledger.bit(fault.name());
+            }
+            Fault::OldCopy { age, .. } => {
+                let Some(victim) = OldDisks::choose(&self.plan, &mut self.rng) else { return };
+                let disks = self.mesh.node(victim).disks().to_vec();
+                self.old_disks.set_copy(fault, NodeCopy::take(victim, &disks, self.mesh.oracle()));
+                self.alarm(now + age, Alarm::RollBack);
+            }
+            Fault::EmptyVoters { .. } => {
+                self.old_disks.set_empty_majority(fault, &mut self.rng);
+                self.roll_back();
+            }
+            Fault::WrongClock { by, restarts, .. } => {
+                if restarts && up {
+                    self.state(node).down = injection::HALTED_DOWN;
+                    self.mesh.crash(node, false);
+                }
                 self.mesh.jump_clock(node, by);
                 self.state(node).ledger.bit(fault.name());
             }
@@ -226,6 +252,26 @@ impl Runner {
         self.state(node).ledger.bit(name);
     }
 
+    /// Puts the copies of disks back, as soon as the cluster can survive that.
+    pub(super) fn roll_back(&mut self) {
+        if self.healed {
+            return;
+        }
+        let Some(Rollback { name, downs, copies }) = self.old_disks.take_rollback(&self.plan, self.mesh.oracle(), &mut self.rng) else {
+            return self.alarm(self.mesh.now() + ROLLBACK_RETRY, Alarm::RollBack);
+        };
+        for (node, down) in downs {
+            self.state(node).down = down;
+            self.mesh.crash(node, false);
+        }
+        self.state(NODE).ledger.bit(name);
+        for copy in copies {
+            let disks = self.mesh.node(copy.node).disks().to_vec();
+            self.mesh.befell(copy.node, "has an earlier copy of its disks".to_owned());
+            copy.put_back(&disks, self.mesh.oracle());
+        }
+    }
+
     /// A second disk is to be lost when a replica has moved there, and nobody was told yet.
     pub(super) fn lose_second_disk(&mut self) {
         let Some((until, down)) = self.second_disk_goes else { return };
@@ -268,6 +314,13 @@ impl Runner {
             }
             self.mesh.befell(node, format!("applied fault {}", fault.words()));
             self.state(node).ledger.bit(fault.name());
+        }
+    }
+
+    /// A node that has a wrong file restarts with the correct one.
+    pub(super) fn correct(&mut self, node: u32) {
+        if self.mesh.set_mistake(node, None) {
+            self.restart(node, injection::HALTED_DOWN);
         }
     }
 

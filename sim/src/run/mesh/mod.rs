@@ -18,7 +18,7 @@ use crate::plan::security::{SASL_LISTENER, SASL_PORT};
 use crate::plan::{CLUSTER, LOG_DIRS, NODE, controller_endpoint, nodes};
 use crate::report::Recorder;
 use crate::report::outcome::{Ending, Outcome};
-use crate::run::injection::{self, Ledger};
+use crate::run::injection::{self, Ledger, OldDisks};
 use crate::show;
 use crate::workload::Book;
 use crate::workload::clients;
@@ -50,7 +50,9 @@ enum Alarm {
     Mend(u32),
     Restart(u32, u64),
     Recall(u32, u64),
+    Correct(u32),
     Reboot,
+    RollBack,
     Look,
 }
 
@@ -77,6 +79,7 @@ struct Runner {
     second_disk_goes: Option<(u64, u64)>,
     /// A machine is to lose power as its broker is about to be in sync again, or just did.
     reboot: Option<Reboot>,
+    old_disks: OldDisks,
     /// What the next node that starts is to find.
     at_start: Vec<Fault>,
     /// What the mesh had counted when the ledger was last told.
@@ -132,10 +135,12 @@ impl Runner {
     fn new(plan: Plan, chance: Chance, recorder: &Recorder) -> Self {
         let weather = Weather { delay: plan.delay, bytes: plan.codec, ..Default::default() };
         let mut mesh = Mesh::new(chance.clone(), weather, Oracle::new(nodes::first_voters(&plan), plan.durability));
-        let mut states = SortedMap::new();
+        let (mut states, mut old_disks) = (SortedMap::new(), OldDisks::default());
         for node in plan.nodes() {
             mesh.oracle().formatted(node, nodes::directory(node));
-            mesh.add_node(node, formatted(&plan, &chance, node, 0));
+            let machine = formatted(&plan, &chance, node, 0);
+            old_disks.on_formatted(&plan, node, machine.disks(), mesh.oracle());
+            mesh.add_node(node, machine);
             states.insert(node, NodeState::default());
         }
         let mut runner = Self {
@@ -152,6 +157,7 @@ impl Runner {
             fault_time: 0,
             second_disk_goes: None,
             reboot: None,
+            old_disks,
             at_start: Vec::new(),
             counted: Counts::default(),
             failover_ns: None,
@@ -162,6 +168,8 @@ impl Runner {
             chance,
         };
         runner.mesh.oracle().follow(&runner.plan, runner.book.borrow().operations.clone());
+        let origin = runner.mesh.client_now().wall;
+        runner.mesh.oracle().follow_time(&runner.plan, origin);
         runner.mesh.oracle().follow_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
         runner.mesh.oracle().follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
         if let Some(dialect) = KafkaDialect::of(&runner.plan) {
@@ -309,7 +317,9 @@ impl Runner {
                     self.state(node).ledger.bit("recall");
                 }
             }
+            Alarm::Correct(node) => self.correct(node),
             Alarm::Reboot => self.go_on_to_reboot(),
+            Alarm::RollBack => self.roll_back(),
             Alarm::Look => {
                 let stands: Vec<(u32, String)> = self.plan.nodes().map(|node| (node, self.stands(node))).collect();
                 stands.into_iter().for_each(|(node, text)| self.mesh.befell(node, text));

@@ -56,6 +56,7 @@ impl Tier for Runner {
     }
 
     async fn end_faults(&mut self) -> bool {
+        self.plan.nodes().for_each(|node| self.correct(node));
         self.healed = true;
         self.at_start.clear();
         self.mesh.die_in_swaps(None);

@@ -133,7 +133,7 @@ impl<T: Tier> Phases<'_, T> {
         // Listing the files is slow.
         if all.is_empty() {
             all = self.check_brokers(|_, view, disks| [duplicate_logs(view, disks), undeleted_segments(view, disks)].concat()).await;
-            if self.plan.rots() {
+            if self.plan.corrupts_segments() {
                 all.extend(self.check_brokers(|_, view, disks| corrupt_segments(view, &disks[0])).await);
             }
         }

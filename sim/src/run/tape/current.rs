@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 /// A run as it was, or as it is to be.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Tape {
     /// Why it is kept.
     #[serde(default)]

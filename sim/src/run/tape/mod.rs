@@ -2,5 +2,3 @@
 //! what it does not say is drawn from the seed, and counted.
 
 pub mod current;
-
-pub use crate::compat::faults::Tape;

@@ -89,12 +89,7 @@ impl Reader {
 
     fn records(&self, answer: &PartitionData) -> Result<Vec<Record>, String> {
         let bytes = answer.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
-        let batches = match Batch::all(&bytes) {
-            Ok(batches) => batches,
-            // It is asked for again, until another replica leads.
-            Err(_) if self.book.borrow().rots => return Ok(Vec::new()),
-            Err(bad) => return Err(format!("a consumer received a corrupt batch [{bad}]")),
-        };
+        let batches = Batch::all(&bytes).map_err(|bad| format!("a consumer received a corrupt batch [{bad}]"))?;
         let records = batches.iter().map(|batch| Records::of(batch, 16 << 20).and_then(Iterator::collect));
         let all: Result<Vec<Vec<Record>>, _> = records.collect();
         all.map(|all| all.into_iter().flatten().collect()).map_err(|bad| format!("cannot decode a record [{bad}]"))

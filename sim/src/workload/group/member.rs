@@ -267,7 +267,6 @@ impl MemberActor {
                     self.out.push_back(FromClient::Close { conn });
                 }
                 Effect::Event(event) => self.told(now, event),
-                _ => unreachable!("the member handles every effect"),
             }
         }
     }
@@ -283,8 +282,6 @@ impl MemberActor {
                     self.changes.push(keys);
                 }
             }
-            // It goes on from what was committed; by then another replica may lead.
-            Event::Corrupt { .. } if self.book.borrow().rots => self.crash(now, TURNED_AWAY),
             Event::Corrupt { part, at } => self.violation(format!("a member received a corrupt record at offset {at} of {part}")),
             Event::Refused { error } => self.refused(now, error),
             Event::Closed => {

@@ -9,8 +9,6 @@ use klamm_core::time::Instant;
 use klamm_core::wire::records::consumer::ConsumerProtocolSubscription;
 use std::time::Duration;
 
-pub use crate::compat::group::Twin;
-
 /// The version of a subscription that names its generation, and the rack.
 const NEWEST: i16 = 3;
 /// A join comes so late at most, where it comes twice.

@@ -16,6 +16,10 @@ const GROUP: &str = "scenario-ageing";
 const ID: &str = "scenario-idle-producer";
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
+    if cluster.plan.nodes == 1 || cluster.plan.has_kafka_without_extensions() {
+        // No second clock confirms these jumps.
+        cluster.configure_cluster(cluster.entry, "log.clock.jump.probation.ms", "0".to_owned()).await?;
+    }
     let kept = cluster.create_topic(KEPT, 1, &[]).await?;
     let rolled = cluster.create_topic(ROLLED, 1, &[("segment.ms", "3600000"), ("retention.ms", "259200000")]).await?;
     let lags = [("min.compaction.lag.ms", "172800000"), ("max.compaction.lag.ms", "172800000")];

@@ -9,10 +9,13 @@ mod consumer_group;
 mod fetch;
 mod fetch_sizes;
 mod generated;
+mod handover;
 mod limits;
 mod quotas;
+mod replication_defaults;
 mod share_backlog;
 mod share_group;
+mod share_growth;
 mod silent_follower;
 mod single_replica;
 mod stale_peers;
@@ -71,6 +74,12 @@ pub(crate) const CLIENT_METRICS: Scenario = scenario!(client_metrics);
 /// These run side by side, in the runs that have a share group.
 pub(crate) const SHARE_BACKLOG: Scenario = scenario!(share_backlog);
 pub(crate) const SHARE_GROUP: Scenario = scenario!(share_group);
+/// Runs after those.
+pub(crate) const SHARE_GROWTH: Scenario = scenario!(share_growth);
+/// Runs in the runs whose nodes have no replication keys.
+pub(crate) const REPLICATION_DEFAULTS: Scenario = scenario!(replication_defaults);
+/// Runs alone, because it restarts a broker.
+pub(crate) const HANDOVER: Scenario = scenario!(handover);
 /// Runs in the runs that have a streams group.
 pub(crate) const STREAMS_GROUP: Scenario = scenario!(streams_group);
 /// Runs in the runs that have a bucket.

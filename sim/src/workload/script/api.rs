@@ -70,6 +70,7 @@ apis! {
     AllocateProducerIds v 0: allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
     AlterClientQuotas v 1: alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
     AlterPartition v 3: alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
+    AlterPartitionReassignments v 0: alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
     AlterReplicaLogDirs v 2: alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
     AlterShareGroupOffsets v 0: alter_share_group_offsets::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
     ApiVersions v 2: api_versions::{ApiVersionsRequest, ApiVersionsResponse};

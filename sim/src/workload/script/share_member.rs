@@ -1,4 +1,4 @@
-//! A member of a share group that reads partition 0 of one topic.
+//! A member of a share group that reads one partition, by default the first of its topic.
 
 use super::{Outcome, Script, require_ok};
 use klamm_core::error::ErrorCode;
@@ -26,6 +26,7 @@ pub(crate) struct ShareMember {
     id: String,
     topic: &'static str,
     topic_id: Uuid,
+    partition: PartitionIndex,
     member_epoch: i32,
     /// The node of its session, and the epoch of the next request.
     session: Option<(u32, i32)>,
@@ -33,7 +34,11 @@ pub(crate) struct ShareMember {
 
 impl ShareMember {
     pub(crate) fn new(script: Script, group: &'static str, id: String, (topic, topic_id): (&'static str, Uuid)) -> Self {
-        Self { script, group, id, topic, topic_id, member_epoch: 0, session: None }
+        Self { script, group, id, topic, topic_id, partition: PartitionIndex(0), member_epoch: 0, session: None }
+    }
+
+    pub(crate) fn of_partition(self, index: i32) -> Self {
+        Self { partition: PartitionIndex(index), ..self }
     }
 
     /// Joins the group or stays in it. Returns whether the response assigns a partition.
@@ -70,7 +75,10 @@ impl ShareMember {
             max_wait_ms: 200,
             max_records: records,
             share_acquire_mode: is_strict.into(),
-            topics: vec![FetchTopic { topic_id: self.topic_id, partitions: vec![FetchPartition::default()] }],
+            topics: vec![FetchTopic {
+                topic_id: self.topic_id,
+                partitions: vec![FetchPartition { partition_index: self.partition, ..Default::default() }],
+            }],
             ..Default::default()
         };
         let response = self.script.call(node, request).await?;
@@ -100,8 +108,7 @@ impl ShareMember {
             last_offset: Offset(offset),
             acknowledge_types: vec![ack as i8],
         };
-        let partition =
-            AcknowledgePartition { partition_index: PartitionIndex(0), acknowledgement_batches: acks.iter().map(batch).collect() };
+        let partition = AcknowledgePartition { partition_index: self.partition, acknowledgement_batches: acks.iter().map(batch).collect() };
         let request = ShareAcknowledgeRequest {
             group_id: Some(self.group.to_owned()),
             member_id: Some(self.id.clone()),
@@ -124,7 +131,7 @@ impl ShareMember {
         let group = self.script.call(coordinator, DescribeShareGroupOffsetsRequest { groups }).await?.groups.pop().unwrap_or_default();
         require_ok("DescribeShareGroupOffsets", group.error_code)?;
         let mut partitions = group.topics.into_iter().filter(|it| it.topic_id == self.topic_id).flat_map(|it| it.partitions);
-        let own = partitions.find(|it| it.partition_index.0 == 0).ok_or("DescribeShareGroupOffsets lacks the partition")?;
+        let own = partitions.find(|it| it.partition_index == self.partition).ok_or("DescribeShareGroupOffsets lacks the partition")?;
         require_ok("DescribeShareGroupOffsets", own.error_code).map(|()| (own.start_offset.0, own.lag))
     }
 }

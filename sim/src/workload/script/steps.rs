@@ -141,8 +141,17 @@ impl Script {
     }
 
     pub(crate) async fn configure_topic(&self, node: u32, topic: &str, key: &str, value: String) -> Outcome {
+        self.configure(node, (2, topic), key, value).await
+    }
+
+    /// Sets a default for all brokers.
+    pub(crate) async fn configure_cluster(&self, node: u32, key: &str, value: String) -> Outcome {
+        self.configure(node, (4, ""), key, value).await
+    }
+
+    async fn configure(&self, node: u32, (resource_type, name): (i8, &str), key: &str, value: String) -> Outcome {
         let configs = vec![AlterableConfig { name: key.to_owned(), config_operation: 0, value: Some(value) }];
-        let resources = vec![AlterConfigsResource { resource_type: 2, resource_name: topic.to_owned(), configs }];
+        let resources = vec![AlterConfigsResource { resource_type, resource_name: name.to_owned(), configs }];
         let response = self.call(node, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
         require_ok("IncrementalAlterConfigs", first("IncrementalAlterConfigs", response.responses.into_iter())?.error_code)
     }

@@ -414,6 +414,9 @@ impl Fs for Disk {
         if !state.names.contains_key(from) {
             return Err(ErrorKind::NotFound.into());
         }
+        if state.names.get(to) == Some(&None) && state.names.keys().any(|path| folder_of(path) == to) {
+            return Err(ErrorKind::DirectoryNotEmpty.into());
+        }
         state.change(NameChange::Rename { from: from.to_owned(), to: to.to_owned() });
         Ok(())
     }

@@ -7,6 +7,7 @@
 //!
 //! Never knows what a log is.
 
+mod copy;
 mod descriptors;
 mod fs;
 mod inode;
@@ -14,6 +15,7 @@ mod sectors;
 mod stall;
 pub(crate) mod watch;
 
+pub(crate) use copy::DiskCopy;
 pub use fs::{Disk, Handle};
 pub(crate) use inode::{Inode, SECTOR};
 pub(crate) use stall::Stall;

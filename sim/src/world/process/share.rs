@@ -28,7 +28,7 @@ impl ShareConsumer {
             match self.hold.event().await {
                 Event::Records(deliveries) => return Ok(deliveries),
                 Event::Acknowledged { .. } => {}
-                other @ (Event::Corrupt { .. } | Event::Failed(_) | Event::Closed | _) => return Err(other),
+                other @ (Event::Corrupt { .. } | Event::Failed(_) | Event::Closed) => return Err(other),
             }
         }
     }

@@ -59,7 +59,6 @@ impl<M: Machine> Runs for Slot<M> {
                     self.events.push_back(event);
                     continue;
                 }
-                _ => unreachable!("the process handles every effect"),
             });
         }
     }

@@ -9,7 +9,8 @@ use klamm_core::log::Recovered;
 use klamm_core::log::clean::Terms;
 use klamm_core::log::producers::Producers;
 use klamm_core::rng::{Rng, stream};
-use klamm_core::store::{Cleaned, StoreOp, Stored};
+use klamm_core::store::Cleaned;
+use klamm_core::store::op::{StoreOp, Stored};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity as Producer, Payload, Record, Records};
@@ -168,8 +169,8 @@ impl World {
         self.tickets += 1;
         let store = self.store.as_mut().expect("a store is open");
         let text = format!("{op:?}");
-        store.submit(Ticket(self.tickets), op);
-        let done = slow.run(store.done(), completions).map(|(_, outcome)| outcome);
+        store.start(Ticket(self.tickets), op);
+        let done = slow.run(store.completion(), completions).map(|(_, outcome)| outcome);
         done.transpose().map_err(|fault| format!("{text}: {fault:?}"))
     }
 
@@ -246,7 +247,7 @@ impl World {
                 self.may_go.insert(record.offset.0);
             }
         }
-        let op = StoreOp::Clean { log: self.log, dirty: self.dirty, until, terms: Box::new(terms) };
+        let op = StoreOp::Clean { log: self.log, dirty: self.dirty, until, peers_cleaned: Offset(i64::MAX), terms: Box::new(terms) };
         match self.ask_within(slow, op, completions)? {
             Some(Stored::Cleaned(cleaned)) => self.cleaned(slow, &cleaned),
             Some(other) => Err(format!("{other:?}")),

@@ -14,7 +14,8 @@ use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::FoundLog;
 use klamm_core::log::checkpoint::{HIGHS_FILE, RECOVERY_FLOOR_FILE, STARTS_FILE, SYNCED_METADATA};
 use klamm_core::passes;
-use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::{StoreOp, Stored};
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
 
@@ -84,8 +85,8 @@ impl Node {
 
     fn try_ask(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
         let store = self.store.as_mut().expect("it runs");
-        store.submit(Ticket(1), op);
-        self.slow.block_on(store.done()).1
+        store.start(Ticket(1), op);
+        self.slow.block_on(store.completion()).1
     }
 
     fn crash(&mut self, power: bool) {

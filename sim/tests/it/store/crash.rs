@@ -2,14 +2,15 @@
 
 use super::pace::Slow;
 use bytes::Bytes;
-use klamm::store::{Identity, JOURNAL_FILES, MetaProperties, Opened, Options, Outcome, Store, format, open};
+use klamm::store::{Identity, JOURNAL_FILES, MetaProperties, Opened, Options, Store, format, open};
 use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
 use klamm_core::log::epochs::Epochs;
 use klamm_core::log::producers::Producers;
 use klamm_core::log::segments::Segment;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
 use klamm_core::rng::{Rng, stream};
-use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::{Outcome, StoreOp, Stored};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity as Producer, Payload, Records};
@@ -221,7 +222,7 @@ impl World {
     fn submit(&mut self, op: StoreOp, pending: Pending) {
         self.tickets += 1;
         self.pending.insert(Ticket(self.tickets), pending);
-        self.store.as_mut().expect("a store is open").submit(Ticket(self.tickets), op);
+        self.store.as_mut().expect("a store is open").start(Ticket(self.tickets), op);
     }
 
     fn issue(&mut self, op: u32) {
@@ -342,12 +343,12 @@ impl World {
         slow.run(
             async {
                 while store.outstanding().ops > 0 {
-                    done.push(store.done().await);
+                    done.push(store.completion().await);
                 }
             },
             most,
         );
-        while let std::task::Poll::Ready(more) = store.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())) {
+        while let std::task::Poll::Ready(more) = store.poll_completion(&mut std::task::Context::from_waker(std::task::Waker::noop())) {
             done.push(more);
         }
         self.store = Some(store);
@@ -453,8 +454,8 @@ impl World {
         let mut read = Vec::new();
         let mut next = recovered.start;
         while next < recovered.end {
-            store.submit(Ticket(u64::MAX), StoreOp::Load { log, from: next, until: ALL, max_bytes: 500 });
-            match slow.block_on(store.done()).1 {
+            store.start(Ticket(u64::MAX), StoreOp::Load { log, from: next, until: ALL, max_bytes: 500 });
+            match slow.block_on(store.completion()).1 {
                 Ok(Stored::Loaded(batches)) if !batches.is_empty() => {
                     for batch in batches {
                         if batch.header().base_offset != next {
@@ -482,8 +483,8 @@ impl World {
             let some = there[self.rng.random_range(0..there.len())];
             let time = Timestamp(some.header().max_timestamp.0 + self.rng.random_range(-2..3));
             let from = Offset(self.rng.random_range(log.start..log.end));
-            store.submit(Ticket(u64::MAX), StoreOp::FindTime { log: log.id, time, from, until: ALL });
-            let Ok(Stored::Found(found)) = slow.block_on(store.done()).1 else { return Err("a search failed".into()) };
+            store.start(Ticket(u64::MAX), StoreOp::FindTime { log: log.id, time, from, until: ALL });
+            let Ok(Stored::Found(found)) = slow.block_on(store.completion()).1 else { return Err("a search failed".into()) };
             let records = there.iter().flat_map(|batch| Records::of(batch, 1 << 20).expect("readable"));
             let expected = records.map(|record| record.expect("readable")).find(|record| record.offset >= from && record.timestamp >= time);
             if found.map(|found| (found.offset, found.time)) != expected.map(|record| (record.offset, record.timestamp)) {

@@ -5,7 +5,8 @@ use klamm::store::{Identity, MetaProperties, Opened, Options, Store, contract, f
 use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::FoundLog;
 use klamm_core::log::checkpoint::STARTS_FILE;
-use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::{StoreOp, Stored};
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
 
@@ -52,8 +53,8 @@ impl Full {
 
     pub(crate) fn ask(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
         self.next += 1;
-        self.store.submit(Ticket(self.next), op);
-        self.slow.block_on(self.store.done()).1
+        self.store.start(Ticket(self.next), op);
+        self.slow.block_on(self.store.completion()).1
     }
 
     pub(crate) fn done(&mut self, op: StoreOp) {
@@ -109,9 +110,9 @@ fn segments_stay_if_their_bound_could_not_be_raised_for_another_operation() {
         full.fill();
         full.disk.faults(|faults| faults.failing_writes = 1);
         let checkpoint = StoreOp::Save { dir: DIR, name: STARTS_FILE.to_owned(), bytes: "0\n1\nt 0 30\n".into() };
-        full.store.submit(Ticket(1000), checkpoint);
-        full.store.submit(Ticket(1001), StoreOp::Discard { log: LOG, start: Offset(30), below: Offset(30) });
-        let outcomes = [(); 2].map(|()| full.slow.block_on(full.store.done()).1);
+        full.store.start(Ticket(1000), checkpoint);
+        full.store.start(Ticket(1001), StoreOp::Discard { log: LOG, start: Offset(30), below: Offset(30) });
+        let outcomes = [(); 2].map(|()| full.slow.block_on(full.store.completion()).1);
         assert!(outcomes.iter().any(Result::is_err), "seed {seed}");
         assert_eq!(full.found(false).state.map(|log| log.end), Ok(Offset(END)), "seed {seed}");
     }

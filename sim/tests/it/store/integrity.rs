@@ -7,7 +7,8 @@ use klamm_core::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
 use klamm_core::log::clean::Terms;
 use klamm_core::log::producers::Producers;
 use klamm_core::log::{FoundDir, Recovered};
-use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::{StoreOp, Stored};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{self, BatchBuilder, Payload};
@@ -83,8 +84,8 @@ impl Node {
 
     fn try_run(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
         let store = self.store.as_mut().expect("it runs");
-        store.submit(Ticket(1), op);
-        self.slow.block_on(store.done()).1
+        store.start(Ticket(1), op);
+        self.slow.block_on(store.completion()).1
     }
 
     fn run(&mut self, op: StoreOp) -> Stored {
@@ -127,7 +128,8 @@ impl Node {
     fn compact(&mut self, until: i64) -> Option<StoreFault> {
         let (wall, producers) = (Timestamp(2000), BTreeSet::new());
         let terms = Terms { wall, delete_retention_ms: 0, keeps_tombstones: false, producers, segment_bytes: 1 << 20, key_bytes: 1 << 20 };
-        let op = StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(until), terms: Box::new(terms) };
+        let op =
+            StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(until), peers_cleaned: Offset(i64::MAX), terms: Box::new(terms) };
         let Stored::Cleaned(cleaned) = self.run(op) else { panic!("not the result of a compaction") };
         cleaned.fault
     }
@@ -193,12 +195,12 @@ fn a_base_offset_or_leader_epoch_that_flips_during_a_load_is_not_returned() {
         for completions in 0.. {
             let mut node = Node::filled(SPARSE, Stop::Never);
             let store = node.store.as_mut().expect("it runs");
-            store.submit(Ticket(1), StoreOp::Load { log: LOG, from: Offset(0), until: Offset(SPARSE[5]), max_bytes: 1 << 20 });
-            if node.slow.run(store.done(), completions).is_some() {
+            store.start(Ticket(1), StoreOp::Load { log: LOG, from: Offset(0), until: Offset(SPARSE[5]), max_bytes: 1 << 20 });
+            if node.slow.run(store.completion(), completions).is_some() {
                 break;
             }
             node.disk.edit(&path(0, "log"), |bytes| bytes[3 * size + at] ^= 1);
-            match node.slow.block_on(store.done()).1 {
+            match node.slow.block_on(store.completion()).1 {
                 Ok(Stored::Loaded(read)) => assert!(all.starts_with(&read), "byte {at}, after {completions} disk operations"),
                 Err(StoreFault::Damaged { .. }) => reports += 1,
                 other => panic!("byte {at}, after {completions} disk operations: {other:?}"),
@@ -453,7 +455,8 @@ fn a_segment_that_compaction_does_not_change_is_not_copied() {
     let bytes: u64 = batches(DENSE)[..5].iter().map(|batch| u64::from(batch.header().bytes)).sum();
     let (wall, producers) = (Timestamp(2000), BTreeSet::new());
     let terms = Terms { wall, delete_retention_ms: 0, keeps_tombstones: false, producers, segment_bytes: 1 << 20, key_bytes: 1 << 20 };
-    let cleaned = node.run(StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(5), terms: Box::new(terms) });
+    let cleaned =
+        node.run(StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(5), peers_cleaned: Offset(i64::MAX), terms: Box::new(terms) });
     let Stored::Cleaned(cleaned) = cleaned else { panic!("{cleaned:?}") };
     assert_eq!((cleaned.dirty, cleaned.bytes), (Offset(5), 2 * bytes), "it is read for its keys, and compared with them");
 }

@@ -8,7 +8,8 @@ use klamm::store::takeover::take_over;
 use klamm::store::{BOUNDS_FILE, Identity, JOURNAL_FILES, MetaProperties, OpenError, Opened, Options, Store, contract, format, open};
 use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_core::passes;
-use klamm_core::store::{StoreFault, StoreOp};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::StoreOp;
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
 
@@ -58,8 +59,8 @@ impl Node {
     /// Submits all operations at once. All must succeed.
     fn run(&mut self, ops: impl IntoIterator<Item = StoreOp>) {
         let store = self.store.as_mut().expect("it runs");
-        for _ in 0..ops.into_iter().map(|op| store.submit(Ticket(1), op)).count() {
-            self.slow.block_on(store.done()).1.expect("the operation succeeds");
+        for _ in 0..ops.into_iter().map(|op| store.start(Ticket(1), op)).count() {
+            self.slow.block_on(store.completion()).1.expect("the operation succeeds");
         }
     }
 

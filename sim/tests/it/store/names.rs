@@ -3,7 +3,7 @@
 use super::pace::Slow;
 use klamm::store::{Identity, MetaProperties, Opened, Options, format, open};
 use klamm_core::id::{BrokerId, DirId, LogId, Ticket, Uuid};
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
 use std::cell::RefCell;
@@ -21,21 +21,21 @@ pub(crate) fn run(seed: u64, completions: u64) -> (usize, bool) {
     let Opened { mut store, .. } = slow.block_on(open(vec![(DIR, disk.clone())], &identity, Options::default()));
     let create = |at: u64| StoreOp::Create { log: LogId(at), dir: DIR, name: format!("t-{at}"), topic: Uuid([2; 16]) };
     for at in 0..LOGS / 2 {
-        store.submit(Ticket(at), create(at));
-        slow.block_on(store.done()).1.expect("a healthy disk");
+        store.start(Ticket(at), create(at));
+        slow.block_on(store.completion()).1.expect("a healthy disk");
     }
     // The second half is made while a part of the first is deleted.
     for at in 0..LOGS / 2 {
-        store.submit(Ticket(100 + at), create(LOGS / 2 + at));
+        store.start(Ticket(100 + at), create(LOGS / 2 + at));
         if at % 2 == 0 {
-            store.submit(Ticket(200 + at), StoreOp::Delete { log: LogId(at), aside: false });
+            store.start(Ticket(200 + at), StoreOp::Delete { log: LogId(at), aside: false });
         }
     }
     let acknowledged = RefCell::new(BTreeSet::new());
     let all = usize::try_from(LOGS / 2 + LOGS / 4).expect("few");
     let work = async {
         for _ in 0..all {
-            let (Ticket(ticket), outcome) = store.done().await;
+            let (Ticket(ticket), outcome) = store.completion().await;
             outcome.expect("a healthy disk");
             acknowledged.borrow_mut().insert(ticket);
         }

@@ -3,7 +3,7 @@
 use super::pace::Slow;
 use klamm::store::{Identity, MetaProperties, Opened, Options, format, open};
 use klamm_core::id::{BrokerId, DirId, LogId, Ticket, Uuid};
-use klamm_core::store::{StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
 
@@ -21,13 +21,13 @@ fn numbers_of_logs_in_a_directory_that_fails_at_the_start_are_given_anew() {
     };
     let create = |name: &str, dir| StoreOp::Create { log: LogId(0), dir, name: name.to_owned(), topic: Uuid([2; 16]) };
     let Opened { mut store, .. } = started(&disks);
-    store.submit(Ticket(1), create("t-0", DirId(1)));
-    slow.block_on(store.done()).1.expect("a healthy disk");
+    store.start(Ticket(1), create("t-0", DirId(1)));
+    slow.block_on(store.completion()).1.expect("a healthy disk");
     drop(store);
     let disks = disks.map(|disk| disk.crash(false));
     disks[1].faults(|faults| faults.failing_syncs = 1);
     let Opened { mut store, dirs } = started(&disks);
     assert!(dirs[0].1.is_ok() && dirs[1].1.is_err(), "the second one could not be made durable");
-    store.submit(Ticket(2), create("u-0", DirId(0)));
-    assert_eq!(slow.block_on(store.done()), (Ticket(2), Ok(Stored::Done)));
+    store.start(Ticket(2), create("u-0", DirId(0)));
+    assert_eq!(slow.block_on(store.completion()), (Ticket(2), Ok(Stored::Done)));
 }

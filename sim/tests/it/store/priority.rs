@@ -4,7 +4,7 @@ use super::pace::Slow;
 use klamm::store::{Identity, MetaProperties, Options, contract, format, open};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
 
@@ -19,13 +19,13 @@ fn a_sync_of_the_metadata_log_overtakes_those_of_data_logs() {
     for (name, log) in logs.clone() {
         let append = StoreOp::Append { log, at: Offset(0), batches: vec![contract::batch(0, 7, 1, 1000, 20)] };
         for op in [StoreOp::Create { log, dir: DirId(0), name, topic: Uuid([2; 16]) }, append] {
-            store.submit(Ticket(0), op);
-            slow.block_on(store.done()).1.unwrap();
+            store.start(Ticket(0), op);
+            slow.block_on(store.completion()).1.unwrap();
         }
     }
-    logs.for_each(|(_, log)| store.submit(Ticket(log.0), StoreOp::Sync { log }));
+    logs.for_each(|(_, log)| store.start(Ticket(log.0), StoreOp::Sync { log }));
     let order: Vec<Ticket> =
-        (0..=DATA_LOGS).map(|_| slow.block_on(store.done())).map(|(ticket, outcome)| outcome.map(|_| ticket).unwrap()).collect();
+        (0..=DATA_LOGS).map(|_| slow.block_on(store.completion())).map(|(ticket, outcome)| outcome.map(|_| ticket).unwrap()).collect();
     let place = order.iter().position(|ticket| *ticket == Ticket(DATA_LOGS.into())).unwrap();
     assert!(place < 50, "{place} data logs were synced first");
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use klamm_core::id::{DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence};
 use klamm_core::log::producers::{Producers, Verdict};
 use klamm_core::passes;
-use klamm_core::store::{StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};

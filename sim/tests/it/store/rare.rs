@@ -3,14 +3,15 @@
 use super::pace::Slow;
 use bytes::Bytes;
 use klamm::fs::{File as _, Fs as _, Open};
-use klamm::store::{Identity, MetaProperties, Opened, Options, Outcome, Store, contract, format, open};
+use klamm::store::{Identity, MetaProperties, Opened, Options, Store, contract, format, open};
 use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::Recovered;
 use klamm_core::log::checkpoint::{self, STARTS_FILE};
 use klamm_core::log::clean::Terms;
 use klamm_core::log::producers::Producers;
 use klamm_core::passes;
-use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::{Outcome, StoreOp, Stored};
 use klamm_core::time::Timestamp;
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::{Cost, Disk, Pace};
@@ -91,8 +92,8 @@ impl Scene {
     }
 
     fn ask(&mut self, op: StoreOp) -> Outcome {
-        self.store.submit(Ticket(0), op);
-        self.slow.block_on(self.store.done()).1
+        self.store.start(Ticket(0), op);
+        self.slow.block_on(self.store.completion()).1
     }
 
     fn done(&mut self, op: StoreOp) -> Stored {
@@ -101,10 +102,10 @@ impl Scene {
 
     /// What comes of `first`, if `second` is issued during its first read.
     fn overtaken(&mut self, first: StoreOp, second: StoreOp) -> Outcome {
-        self.store.submit(Ticket(1), first);
-        assert_eq!(self.slow.run(self.store.done(), 100), None, "it has read nothing yet");
-        self.store.submit(Ticket(2), second);
-        let mut outcomes: BTreeMap<Ticket, Outcome> = (0..2).map(|_| self.slow.block_on(self.store.done())).collect();
+        self.store.start(Ticket(1), first);
+        assert_eq!(self.slow.run(self.store.completion(), 100), None, "it has read nothing yet");
+        self.store.start(Ticket(2), second);
+        let mut outcomes: BTreeMap<Ticket, Outcome> = (0..2).map(|_| self.slow.block_on(self.store.completion())).collect();
         assert!(outcomes[&Ticket(2)].is_ok(), "{outcomes:?}");
         outcomes.remove(&Ticket(1)).expect("each is answered")
     }
@@ -247,7 +248,10 @@ fn cleaning_overtaken_by(other: StoreOp) -> Recovered {
         key_bytes: 1 << 20,
     };
     let mut scene = Scene::new();
-    let outcome = scene.overtaken(StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(40), terms: Box::new(terms) }, other);
+    let outcome = scene.overtaken(
+        StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(40), peers_cleaned: Offset(i64::MAX), terms: Box::new(terms) },
+        other,
+    );
     let Ok(Stored::Cleaned(cleaned)) = outcome else { panic!("{outcome:?}") };
     assert_eq!((cleaned.dirty, cleaned.fault), (Offset(0), Some(StoreFault::Gone)));
     assert_eq!(scene.ask(save("small", "x")), Ok(Stored::Done), "the directory is online");
@@ -284,9 +288,9 @@ fn setting_many_logs_aside_keeps_few_files_open() {
     for log in logs.clone() {
         scene.done(StoreOp::Create { log, dir: DIR, name: format!("u-{log}"), topic: Uuid([3; 16]) });
     }
-    logs.clone().for_each(|log| scene.store.submit(Ticket(log.0), StoreOp::Delete { log, aside: true }));
+    logs.clone().for_each(|log| scene.store.start(Ticket(log.0), StoreOp::Delete { log, aside: true }));
     for _ in logs {
-        assert_eq!(scene.slow.block_on(scene.store.done()).1, Ok(Stored::Done));
+        assert_eq!(scene.slow.block_on(scene.store.completion()).1, Ok(Stored::Done));
     }
     let (peak, path) = scene.disk.peak_descriptors();
     assert!(peak < 20, "{peak} files were open, the last of them {path}");

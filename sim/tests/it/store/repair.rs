@@ -4,7 +4,7 @@ use super::pace::Slow;
 use klamm::store::repair::Directory;
 use klamm::store::{Identity, MetaProperties, Options, format, open};
 use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{self, BatchBuilder, Payload};
@@ -50,8 +50,8 @@ fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
         StoreOp::Append { log, at: Offset(105), batches: batches()[BATCHES_IN_SEGMENT..].to_vec() },
         StoreOp::Sync { log },
     ] {
-        store.submit(Ticket(1), op);
-        slow.block_on(store.done()).1.expect("the operation succeeds");
+        store.start(Ticket(1), op);
+        slow.block_on(store.completion()).1.expect("the operation succeeds");
     }
     drop(store);
     // A start records the size of the segments with gaps, as a compaction does.

@@ -3,7 +3,7 @@
 use super::pace::Slow;
 use klamm::store::{Identity, MetaProperties, Opened, Options, format, open};
 use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_core::store::{StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
 
@@ -38,11 +38,11 @@ pub(crate) fn run(seed: u64, completions: u64, power: bool) -> (Left, bool) {
         }
     }
     for (ticket, op) in (1..).zip(ops) {
-        store.submit(Ticket(ticket), op);
-        slow.block_on(store.done()).1.expect("a healthy disk");
+        store.start(Ticket(ticket), op);
+        slow.block_on(store.completion()).1.expect("a healthy disk");
     }
-    store.submit(Ticket(99), StoreOp::Restart { log: LOG, at: Offset(NEW) });
-    let acknowledged = slow.run(store.done(), completions).is_some_and(|(_, outcome)| matches!(outcome, Ok(Stored::Reopened(_))));
+    store.start(Ticket(99), StoreOp::Restart { log: LOG, at: Offset(NEW) });
+    let acknowledged = slow.run(store.completion(), completions).is_some_and(|(_, outcome)| matches!(outcome, Ok(Stored::Reopened(_))));
     drop(store);
     let disk = disk.crash(power);
     let Opened { mut dirs, .. } = slow.block_on(open(vec![(DIR, disk)], &identity, Options::default()));

@@ -7,7 +7,8 @@ use klamm::store::{Identity, MetaProperties, Options, Store, contract, format, o
 use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::checkpoint;
 use klamm_core::log::clean::Terms;
-use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::{StoreOp, Stored};
 use klamm_core::time::Timestamp;
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
@@ -39,8 +40,8 @@ fn filled(slow: &Slow, seed: u64) -> (Disk, Store<Disk>) {
             ops.push(StoreOp::Append { log, at: Offset(base), batches: vec![contract::batch(base, 7, 10, 1000 + base, 20)] });
         }
         for op in ops {
-            store.submit(Ticket(0), op);
-            slow.block_on(store.done()).1.expect("a disk without faults");
+            store.start(Ticket(0), op);
+            slow.block_on(store.completion()).1.expect("a disk without faults");
         }
     }
     (disk, store)
@@ -52,8 +53,8 @@ fn sealed_segments_lie_below_the_recovery_point_once_a_sync_is_answered() {
     for seed in 0..50 {
         let (slow, log) = (Slow::new(seed), LogId(LOGS - 1));
         let (disk, mut store) = filled(&slow, seed);
-        store.submit(Ticket(0), StoreOp::Sync { log });
-        slow.block_on(store.done()).1.expect("a disk without faults");
+        store.start(Ticket(0), StoreOp::Sync { log });
+        slow.block_on(store.completion()).1.expect("a disk without faults");
         let file = disk.crash(true).content("recovery-point-offset-checkpoint").expect("a start writes it");
         let points = checkpoint::decode(&String::from_utf8_lossy(&file)).expect("it is replaced whole");
         assert_eq!(points.get(&format!("t-{log}")), Some(&Offset(END - 10)), "seed {seed}");
@@ -67,17 +68,17 @@ fn rot_in_what_was_synced_is_not_cut_once_three_segments_follow() {
     for (seed, waits_for_sync) in (0..50).flat_map(|seed| [(seed, false), (seed, true)]) {
         let (slow, log) = (Slow::new(seed), LogId(0));
         let (disk, mut store) = filled(&slow, seed);
-        store.submit(Ticket(0), StoreOp::Sync { log });
+        store.start(Ticket(0), StoreOp::Sync { log });
         if waits_for_sync {
-            slow.block_on(store.done()).1.expect("a disk without faults");
+            slow.block_on(store.completion()).1.expect("a disk without faults");
         }
         for base in [END, END + 10, END + 20] {
-            store.submit(Ticket(0), StoreOp::Roll { log, at: Offset(base) });
+            store.start(Ticket(0), StoreOp::Roll { log, at: Offset(base) });
             let batches = vec![contract::batch(base, 7, 10, 1000 + base, 20)];
-            store.submit(Ticket(0), StoreOp::Append { log, at: Offset(base), batches });
+            store.start(Ticket(0), StoreOp::Append { log, at: Offset(base), batches });
         }
         for _ in 0..6 + u32::from(!waits_for_sync) {
-            slow.block_on(store.done()).1.expect("a disk without faults");
+            slow.block_on(store.completion()).1.expect("a disk without faults");
         }
         let disk = disk.crash(false);
         disk.rot(&format!("t-0/{:020}.log", END - 10), RECORDS_AT);
@@ -130,18 +131,21 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         key_bytes: 1 << 20,
     };
     for log in (0..LOGS).map(LogId) {
-        store.submit(Ticket(log.0), StoreOp::Roll { log, at: Offset(END) });
-        store.submit(Ticket(log.0), StoreOp::Clean { log, dirty: Offset(0), until: Offset(END), terms: Box::new(terms.clone()) });
+        store.start(Ticket(log.0), StoreOp::Roll { log, at: Offset(END) });
+        store.start(
+            Ticket(log.0),
+            StoreOp::Clean { log, dirty: Offset(0), until: Offset(END), peers_cleaned: Offset(i64::MAX), terms: Box::new(terms.clone()) },
+        );
     }
     for _ in 0..2 * LOGS {
-        let (log, outcome) = slow.block_on(store.done());
+        let (log, outcome) = slow.block_on(store.completion());
         if let Stored::Cleaned(cleaned) = outcome.map_err(|fault| format!("{log:?}: {fault:?}"))? {
             cleaned.fault.map_or(Ok(()), |fault| Err(format!("{log:?} cannot be cleaned: {fault:?}")))?;
         }
     }
     for log in (0..LOGS).map(LogId) {
-        store.submit(Ticket(log.0), StoreOp::Sync { log });
-        slow.block_on(store.done()).1.map_err(|fault| format!("{log:?}: {fault:?}"))?;
+        store.start(Ticket(log.0), StoreOp::Sync { log });
+        slow.block_on(store.completion()).1.map_err(|fault| format!("{log:?}: {fault:?}"))?;
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use klamm::store::{CLEAN_FILE, Identity, MetaProperties, Options, format, open};
 use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
 use klamm_core::log::aborted::{AbortedTxn, index_path};
 use klamm_core::log::clean::Terms;
-use klamm_core::store::{StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{self, BatchBuilder, Payload};
@@ -208,8 +208,11 @@ fn compaction_leaves_the_transaction_indexes_as_kafka_needs_them() {
             let (key_bytes, segment_bytes) = ([70, 1 << 20][seed as usize % 2], [1, 1 << 20][seed as usize / 2 % 2]);
             let (wall, producers) = (Timestamp(1000 * pass), BTreeSet::new());
             let terms = Box::new(Terms { wall, delete_retention_ms: 1, keeps_tombstones: false, producers, segment_bytes, key_bytes });
-            store.submit(Ticket(pass as u64), StoreOp::Clean { log: LogId(0), dirty, until: Offset(END - END % SEGMENT_OFFSETS), terms });
-            let Ok(Stored::Cleaned(cleaned)) = slow.block_on(store.done()).1 else { panic!("seed {seed}: the pass failed") };
+            store.start(
+                Ticket(pass as u64),
+                StoreOp::Clean { log: LogId(0), dirty, until: Offset(END - END % SEGMENT_OFFSETS), peers_cleaned: Offset(i64::MAX), terms },
+            );
+            let Ok(Stored::Cleaned(cleaned)) = slow.block_on(store.completion()).1 else { panic!("seed {seed}: the pass failed") };
             dirty = cleaned.dirty;
             let markers = assert_indexes_match_segments(&disk, &format!("seed {seed}, pass {pass}"));
             removed_markers += if pass == 8 { before - markers } else { 0 };
@@ -228,8 +231,11 @@ fn recovery_from_an_interrupted_compaction_leaves_the_transaction_indexes_as_kaf
         let (wall, producers) = (Timestamp(1000), BTreeSet::new());
         let terms = Terms { wall, delete_retention_ms: 1, keeps_tombstones: false, producers, segment_bytes: 1 << 20, key_bytes: 70 };
         let until = Offset(END - END % SEGMENT_OFFSETS);
-        store.submit(Ticket(1), StoreOp::Clean { log: LogId(0), dirty: Offset::ZERO, until, terms: Box::new(terms) });
-        let has_ended = slow.run(store.done(), completions).is_some();
+        store.start(
+            Ticket(1),
+            StoreOp::Clean { log: LogId(0), dirty: Offset::ZERO, until, peers_cleaned: Offset(i64::MAX), terms: Box::new(terms) },
+        );
+        let has_ended = slow.run(store.completion(), completions).is_some();
         drop(store);
         let disk = disk.crash(false);
         slow.block_on(open(vec![(DirId(0), disk.clone())], &owner(), Options::default()));

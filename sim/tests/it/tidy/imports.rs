@@ -24,10 +24,7 @@ const MAX_HOPS: usize = 4;
 /// The paths in one module, as written.
 #[derive(Default)]
 pub(super) struct Module {
-    /// All but those of `pub use crate::compat::…`, which only keeps a released path valid.
     pub(super) paths: BTreeSet<Segments>,
-    /// The functions that are called by their name alone.
-    pub(super) calls: BTreeSet<Segments>,
     /// The names that `use` declarations bring into scope.
     pub(super) aliases: BTreeMap<String, Segments>,
     pub(super) globs: Vec<Segments>,
@@ -102,13 +99,13 @@ impl Parser<'_> {
         self.modules.get_mut(&self.current).expect("a module is added before it is visited")
     }
 
-    fn use_tree(&mut self, prefix: &[String], tree: &UseTree, is_public: bool) {
+    fn use_tree(&mut self, prefix: &[String], tree: &UseTree) {
         let with = |ident: &syn::Ident| {
             if ident == "self" && !prefix.is_empty() { prefix.to_vec() } else { [prefix, &[ident.to_string()]].concat() }
         };
         let (path, rename) = match tree {
-            UseTree::Path(path) => return self.use_tree(&with(&path.ident), &path.tree, is_public),
-            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.use_tree(prefix, tree, is_public)),
+            UseTree::Path(path) => return self.use_tree(&with(&path.ident), &path.tree),
+            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.use_tree(prefix, tree)),
             UseTree::Glob(_) => {
                 self.module().paths.insert(prefix.to_vec());
                 return self.module().globs.push(prefix.to_vec());
@@ -117,9 +114,7 @@ impl Parser<'_> {
             UseTree::Rename(rename) => (with(&rename.ident), Some(rename.rename.to_string())),
         };
         self.module().aliases.insert(rename.unwrap_or_else(|| path[path.len() - 1].clone()), path.clone());
-        if !(is_public && path.iter().take(2).eq(["crate", "compat"])) {
-            self.module().paths.insert(path);
-        }
+        self.module().paths.insert(path);
     }
 
     /// Collects every `a::b` from the unparsed arguments or body of a macro.
@@ -185,7 +180,7 @@ impl Visit<'_> for Parser<'_> {
 
     fn visit_item_use(&mut self, item: &syn::ItemUse) {
         if !is_test_only(&item.attrs) && item.leading_colon.is_none() {
-            self.use_tree(&[], &item.tree, matches!(item.vis, syn::Visibility::Public(_)));
+            self.use_tree(&[], &item.tree);
         }
     }
 
@@ -196,13 +191,6 @@ impl Visit<'_> for Parser<'_> {
             self.module().paths.insert(path.segments.iter().map(|segment| segment.ident.to_string()).collect());
         }
         visit::visit_path(self, path);
-    }
-
-    fn visit_expr_call(&mut self, call: &syn::ExprCall) {
-        if let syn::Expr::Path(function) = &*call.func {
-            self.module().calls.extend(function.path.get_ident().map(|name| vec![name.to_string()]));
-        }
-        visit::visit_expr_call(self, call);
     }
 
     fn visit_macro(&mut self, call: &syn::Macro) {

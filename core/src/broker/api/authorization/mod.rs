@@ -90,6 +90,10 @@ impl<'a> Access<'a> {
         metadata.image().topic_by_id(id).or_else(|| metadata.planned().topic_by_id(id)).map(|topic| &*topic.name)
     }
 
+    fn may_unregister(&mut self) -> bool {
+        self.cx.authorizer().allows_unregistering(self.metadata.image().security().acls(), self.identity) || self.cluster(Operation::ALTER)
+    }
+
     pub(super) fn may_see_topic(&self, name: &str) -> bool {
         self.allows(Operation::DESCRIBE, ResourceType::TOPIC, name)
     }

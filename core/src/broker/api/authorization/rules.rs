@@ -263,9 +263,9 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         | Request::ElectLeaders(_)
         | Request::AlterPartitionReassignments(_)
         | Request::UpdateFeatures(_)
-        | Request::UnregisterBroker(_)
         | Request::AddRaftVoter(_)
         | Request::RemoveRaftVoter(_) => require(access.cluster(Op::ALTER), CLUSTER)?,
+        Request::UnregisterBroker(_) => require(access.may_unregister(), CLUSTER)?,
 
         // Between nodes. The request in an envelope is authorized as well, for its own principal.
         Request::Envelope(_)

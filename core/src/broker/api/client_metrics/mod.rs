@@ -41,7 +41,6 @@ const COMPRESSION_TYPES: [i8; 4] = [4, 3, 1, 2];
 
 /// The latest metrics that a client has pushed.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct PushedMetrics {
     /// The client instance id.
     pub instance: Uuid,

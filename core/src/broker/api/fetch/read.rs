@@ -1,5 +1,5 @@
-//! Builds a fetch response. Recent batches come from memory. For older ones the store locates file regions, which the driver sends without copying.
-//! The metadata log is loaded instead, which verifies its checksums: a corrupt batch would keep other nodes from starting.
+//! Builds a fetch response. Recent batches come from memory. For older ones the store locates and verifies file regions, which the driver sends.
+//! The metadata log is loaded instead, so that exactly the verified bytes are sent: a corrupt batch would keep other nodes from starting.
 
 use super::lookup::{Logs, Lookup};
 use super::session::PartitionRequest;
@@ -276,7 +276,11 @@ impl FetchHandler {
                 replicas.count_served(cx, id, fetch.sender.replica.map(|(replica, _)| replica), bytes);
             }
         }
-        cx.reply(token, self.sessions.answer(fetch.sender.version, fetch.session, &fetch.partitions, partitions));
+        let mut response = self.sessions.answer(fetch.sender.version, fetch.session, &fetch.partitions, partitions);
+        if fetch.sender.is_controller_listener && fetch.sender.replica.is_some_and(|(node, _)| cx.time().has_reading(node)) {
+            response.klamm_clock = metadata.clock_report(cx);
+        }
+        cx.reply(token, response);
         self.find_idle(cx, metadata, replicas, token, &fetch);
     }
 }
@@ -379,12 +383,16 @@ impl Logs<'_> {
             if !is_current && !mutant!(NewLeaderSendsOldHw) {
                 (data.high_watermark, data.last_stable_offset) = (Offset::UNKNOWN, Offset::UNKNOWN);
             }
+            data.klamm_epoch_checksum = self.metadata.epoch_checksum(request.last_fetched_epoch).map_or(-1, i64::from);
         }
         match lookup {
             Lookup::Error(code) => data.error_code = code,
             Lookup::Diverging { epoch, end } => {
                 probe!("a fetch response has a diverging epoch");
                 (data.diverging_epoch.epoch, data.diverging_epoch.end_offset) = (epoch, end);
+                if let Some(leader) = id.and_then(|id| self.replicas.leader(id)).filter(|_| fetch.sender.replica.is_some()) {
+                    (data.klamm_epoch_start, data.klamm_has_gaps) = (leader.epoch_start, leader.log.has_gaps());
+                }
             }
             Lookup::PreferredReplica(replica) => {
                 probe!("a client is sent to a replica in its rack");

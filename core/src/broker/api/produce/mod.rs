@@ -152,7 +152,11 @@ impl PendingProduce {
     /// Fails the partitions that wait for followers, and after the local deadline all others too.
     fn time_out(&mut self, cx: &Context, replicas: &ReplicaManager) {
         for at in 0..self.waits.len() {
-            let is_local = |(id, next)| !self.is_acks_all || replicas.leader(id).is_some_and(|leader| leader.commits_alone(next));
+            let is_local = |(id, next)| match replicas.leader(id) {
+                Some(leader) if self.is_acks_all => leader.commits_alone(next),
+                Some(leader) => leader.handover.is_none() || (leader.commits_alone(next) && !leader.has_candidates()),
+                None => !self.is_acks_all,
+            };
             if cx.now() >= self.local_deadline || !self.waits[at].is_some_and(is_local) {
                 self.complete(at, ErrorCode::REQUEST_TIMED_OUT);
             }

@@ -265,7 +265,7 @@ impl SharePartitions {
                 (Some(leader), _) if !leader.knows_its_end() => entry.phase = Phase::Failed(ErrorCode::OFFSET_NOT_AVAILABLE),
                 (Some(leader), OffsetReset::Latest) => entry.activate(state.epoch, Window::starting_at(leader.high())),
                 (Some(leader), OffsetReset::ByDuration(ms)) => {
-                    let (high, time) = (leader.high(), Timestamp(with.cx.wall().0.saturating_sub(ms).max(0)));
+                    let (high, time) = (leader.high(), Timestamp(with.cx.time().earliest().0.saturating_sub(ms).max(0)));
                     let deadline = search_deadline(with.cx, with.metadata.image(), 0);
                     let ticket = with.replicas.find_time(with.cx, key.id, time, Offset::ZERO..high, deadline);
                     return self.reads.insert(ticket, (key.clone(), load, Purpose::FindStart(state.epoch, high)));

@@ -6,17 +6,15 @@ pub(crate) use stream::{NOT_TLS, Stream};
 
 use super::{Reading, Writing};
 use bytes::BufMut;
-use rustix::buffer::spare_capacity;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::os::fd::BorrowedFd;
 use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 
-/// How much is read from a socket or a file, or encrypted, at once.
+/// How much is read from a socket, or encrypted, at once.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// A connection before its handshake.
@@ -77,36 +75,14 @@ impl Writer {
         self.0.flush().await
     }
 
-    /// Encrypts and sends a part of a file that is in the page cache, until the socket is full. `None` if it is full already.
-    pub(super) fn try_send_file(
-        &mut self,
-        cx: &mut Context<'_>,
-        file: BorrowedFd<'_>,
-        position: u64,
-        len: usize,
-    ) -> io::Result<Option<usize>> {
-        let (mut piece, mut sent) = (Vec::with_capacity(len.min(PIECE_BYTES)), 0);
-        while sent < len {
-            let Poll::Ready(more) = self.poll_send_piece(cx, file, position + sent as u64, len - sent, &mut piece)? else { break };
+    /// Encrypts and sends bytes until the socket is full. `None` if it is full already.
+    pub(super) fn try_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> io::Result<Option<usize>> {
+        let mut sent = 0;
+        while sent < bytes.len() {
+            let Poll::Ready(more) = Pin::new(&mut self.0.0).poll_write(cx, &bytes[sent..])? else { break };
             sent += more;
         }
         Ok((sent > 0).then_some(sent))
-    }
-
-    fn poll_send_piece(
-        &mut self,
-        cx: &mut Context<'_>,
-        file: BorrowedFd<'_>,
-        at: u64,
-        len: usize,
-        piece: &mut Vec<u8>,
-    ) -> Poll<io::Result<usize>> {
-        ready!(Pin::new(&mut self.0.0).poll_flush(cx))?;
-        piece.clear();
-        if rustix::io::pread(file, spare_capacity(piece), at)? == 0 {
-            return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
-        }
-        Pin::new(&mut self.0.0).poll_write(cx, &piece[..len.min(piece.len())])
     }
 }
 

@@ -13,7 +13,6 @@ const HEAD_BYTES: usize = 12;
 
 /// A request or response that is being sent.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Message {
     /// Its API.
     pub api: ApiKey,

@@ -4,6 +4,7 @@ use super::configs::{DEFAULT_SOURCE, TOPIC_SOURCE};
 use super::placement::{Change, check_replicas};
 use super::topic_config::{Overrides, validate};
 use super::{Checked, Operation, Resource, check_topic_name, code, distinct};
+use crate::model::cluster::MIN_ISR;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like, require};
 use crate::model::{Model, Partition, Topic};
 use klamm_core::error::ErrorCode;
@@ -25,7 +26,7 @@ impl Rule for CreateTopicsRequest {
                 }
                 if model.allows(Operation::DescribeConfigs, Resource::Topic, &topic.name) {
                     (result.num_partitions, result.replication_factor) = (partitions.len() as i32, partitions[0].factor() as i16);
-                    result.configs = Some(created_configs(model, topic, &shown.configs.unwrap_or_default()));
+                    result.configs = Some(created_configs(model, topic, &configs, &shown.configs.unwrap_or_default()));
                 } else {
                     result.topic_config_error_code = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
                 }
@@ -44,8 +45,9 @@ impl Rule for CreateTopicsRequest {
 /// Creates a topic with the broker's defaults, as Metadata does.
 pub(super) fn auto_create(model: &mut Model, name: &str) {
     let topic = CreatableTopic { name: name.into(), num_partitions: -1, replication_factor: -1, ..Default::default() };
-    if let Ok((_, partitions)) = plan(model, &topic) {
+    if let Ok((configs, partitions)) = plan(model, &topic) {
         add_partitions(model, name, partitions);
+        model.topics.get_mut(name).expect("it has partitions").configs = configs;
     }
 }
 
@@ -58,6 +60,21 @@ pub(super) fn new_id(model: &Model, id: Uuid) -> Verdict<Uuid> {
 
 /// The configs and the partitions of a new topic.
 fn plan(model: &Model, topic: &CreatableTopic) -> Checked<(Overrides, Vec<Change>)> {
+    let (mut configs, partitions) = plan_as_requested(model, topic)?;
+    let factor = partitions[0].factor();
+    if model.cluster.needs_majority && factor > 1 {
+        configs.entry(MIN_ISR.into()).or_insert((factor / 2 + 1).to_string());
+    }
+    Ok((configs, partitions))
+}
+
+fn default_factor(model: &Model) -> i64 {
+    const KEY: &str = "default.replication.factor";
+    let is_unset = model.cluster.broker_configs.get(KEY).is_some_and(|it| it.config_source == DEFAULT_SOURCE);
+    if is_unset && model.is_klamm() { model.cluster.brokers.len().min(3) as i64 } else { model.cluster.number(KEY, 1) }
+}
+
+fn plan_as_requested(model: &Model, topic: &CreatableTopic) -> Checked<(Overrides, Vec<Change>)> {
     check(!model.topics.contains_key(&topic.name), ErrorCode::TOPIC_ALREADY_EXISTS)?;
     check_topic_name(&topic.name)?;
     let collides = model.topics.keys().any(|it| it.replace('.', "_") == topic.name.replace('.', "_"));
@@ -66,9 +83,8 @@ fn plan(model: &Model, topic: &CreatableTopic) -> Checked<(Overrides, Vec<Change
     let configs = validate(model, configs.ok_or(ErrorCode::INVALID_CONFIG)?)?;
 
     if topic.assignments.is_empty() {
-        let or_default = |value: i64, key| if value == -1 { model.cluster.number(key, 1) } else { value };
-        let factor = or_default(topic.replication_factor.into(), "default.replication.factor");
-        let count = or_default(topic.num_partitions.into(), "num.partitions");
+        let factor = if topic.replication_factor == -1 { default_factor(model) } else { topic.replication_factor.into() };
+        let count = if topic.num_partitions == -1 { model.cluster.number("num.partitions", 1) } else { topic.num_partitions.into() };
         check(factor > 0, ErrorCode::INVALID_REPLICATION_FACTOR)?;
         check(count > 0, ErrorCode::INVALID_PARTITIONS)?;
         check(factor as usize <= model.cluster.brokers.len(), ErrorCode::INVALID_REPLICATION_FACTOR)?;
@@ -83,13 +99,19 @@ fn plan(model: &Model, topic: &CreatableTopic) -> Checked<(Overrides, Vec<Change
 }
 
 /// The controller echoes the request's values, and takes the others from its own configuration.
-fn created_configs(model: &Model, topic: &CreatableTopic, actual: &[CreatableTopicConfigs]) -> Vec<CreatableTopicConfigs> {
+fn created_configs(
+    model: &Model,
+    topic: &CreatableTopic,
+    planned: &Overrides,
+    actual: &[CreatableTopicConfigs],
+) -> Vec<CreatableTopicConfigs> {
     let knows_controller = model.cluster.setting("process.roles").is_some_and(|it| it.contains("controller"));
     let mut configs = Vec::new();
     for (name, default) in &model.cluster.topic_defaults {
         let shown = entry(actual, |it| it.name == *name);
         let (value, config_source) = match topic.configs.iter().rfind(|it| it.name == *name) {
             Some(own) => (own.value.clone(), TOPIC_SOURCE),
+            None if planned.contains_key(name) => (planned.get(name).cloned(), TOPIC_SOURCE),
             None if knows_controller => (default.value.clone(), default.config_source.min(fallback_source(model, name))),
             None => (shown.value, shown.config_source.clamp(2, 5)),
         };

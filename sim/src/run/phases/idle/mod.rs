@@ -60,6 +60,10 @@ impl<T: Tier> IdlePhases<'_, T> {
         self.tier.oracle(|oracle| oracle.on_clients_gone(self.plan));
         self.inject_healed_faults().await?;
         self.tier.oracle(Oracle::on_idle);
+        // With small fetches, followers fall behind its producers by more than a handover waits for.
+        if rng::stream(self.plan.seed, "handover").random_ratio(1, 2) && !self.plan.fetchers.is_some_and(FetcherKnobs::are_small) {
+            self.run_handovers().await?;
+        }
 
         let outage = self.choose_outage().map(|outage| self.with_sick_disk(outage));
         if let Some(Outage::Pause(victim) | Outage::Isolation(victim)) = outage {
@@ -75,6 +79,10 @@ impl<T: Tier> IdlePhases<'_, T> {
             let removable = self.tier.oracle(|oracle| oracle.removable(KEYED));
             self.book.borrow_mut().share.on_compacted(KEYED, &removable);
             self.play(&[(25, scenarios::SHARE_BACKLOG), (26, scenarios::SHARE_GROUP)]).await?;
+            self.play(&[(30, scenarios::SHARE_GROWTH)]).await?;
+        }
+        if self.plan.omits_replication_keys() {
+            self.play(&[(31, scenarios::REPLICATION_DEFAULTS)]).await?;
         }
         if self.plan.has_streams_group() {
             self.play(&[(27, scenarios::STREAMS_GROUP)]).await?;
@@ -135,6 +143,7 @@ impl<T: Tier> IdlePhases<'_, T> {
             self.tier.run_until(until).await.then_some(())?;
             if offset != self.book.borrow().wall_offset_ms {
                 offset = self.book.borrow().wall_offset_ms;
+                self.tier.oracle(|oracle| oracle.on_clocks_moved(offset));
                 self.tier.set_wall_offset(offset);
             }
         }

@@ -1,8 +1,9 @@
-//! Runs a generated sequence on the idle cluster, and restarts nodes between its steps.
+//! Runs the scenarios that have nodes of the idle cluster restarted: a generated sequence, and planned leader changes.
 
 use super::{Exit, IdlePhases, POLL, Tier};
 use crate::check::Oracle;
 use crate::plan::SECOND;
+use crate::plan::current::Plan;
 use crate::random::Random as _;
 use crate::workload::scenarios;
 use klamm_core::config::Durability;
@@ -13,37 +14,46 @@ use klamm_core::rng::{self, Rng};
 const STABLE_FOR: u64 = 4 * SECOND;
 const RECOVERY_LIMIT: u64 = 120 * SECOND;
 
+/// A node, how its process ends, and for how many ns it is down.
+type Restart = (u32, Exit, u64);
+
 impl<T: Tier> IdlePhases<'_, T> {
     pub(super) async fn run_sequence(&mut self) -> Option<()> {
         let mut rng = rng::stream(self.plan.seed, "restarted nodes");
         self.start((23, scenarios::GENERATED));
+        let plan = self.plan;
+        self.play_with_restarts(|| harmless_restart(plan, &mut rng)).await?;
+        self.rest().await
+    }
+
+    pub(super) async fn run_handovers(&mut self) -> Option<()> {
+        self.start((29, scenarios::HANDOVER));
+        let entry = self.entry;
+        self.play_with_restarts(|| (entry, Exit::Shutdown, SECOND / 5)).await
+    }
+
+    /// Runs until the scenario has ended, and makes each restart that it asks for.
+    async fn play_with_restarts(&mut self, mut choose: impl FnMut() -> Restart) -> Option<()> {
         let mut until = self.tier.now();
         while self.book.borrow().scenarios > 0 {
             if self.book.borrow().awaits_restart {
-                self.restart(&mut rng).await?;
+                self.restart(choose()).await?;
                 self.book.borrow_mut().awaits_restart = false;
             }
             until = until.max(self.tier.now()) + POLL;
             self.tier.run_until(until).await.then_some(())?;
         }
-        self.rest().await
+        Some(())
     }
 
-    /// Restarts a node in a way that loses nothing, and waits until the cluster has recovered.
-    async fn restart(&mut self, rng: &mut Rng) -> Option<()> {
-        let (node, brokers) = (rng.random_range(1..=self.plan.nodes), self.plan.brokers().collect::<Vec<_>>());
-        let exit = match rng.random_range(0..3) {
-            _ if self.plan.durability == Durability::PageCache => Exit::Shutdown,
-            0 => Exit::Shutdown,
-            // In a cluster it would leave half-open connections, which fail later requests.
-            1 if self.plan.nodes == 1 => Exit::PowerLoss,
-            _ => Exit::Crash,
-        };
+    /// Restarts a node, and waits until the cluster has recovered.
+    async fn restart(&mut self, (node, exit, down): Restart) -> Option<()> {
+        let brokers: Vec<u32> = self.plan.brokers().collect();
         let epoch = |tier: &mut T| tier.oracle(|oracle| oracle.image().brokers().get(&BrokerId(node.cast_signed())).map(|it| it.epoch));
         let (before, began) = (epoch(self.tier), self.tier.now());
         self.tier.oracle(Oracle::check_abandoned);
         self.tier.oracle(|oracle| oracle.health().on_busy());
-        self.tier.restart(node, exit, rng.random_range(SECOND / 5..SECOND));
+        self.tier.restart(node, exit, down);
         let (mut until, mut stable_since) = (began, began);
         while until < stable_since + STABLE_FOR {
             until += POLL;
@@ -60,4 +70,17 @@ impl<T: Tier> IdlePhases<'_, T> {
         self.tier.oracle(Oracle::on_idle);
         Some(())
     }
+}
+
+/// A restart that loses nothing.
+fn harmless_restart(plan: &Plan, rng: &mut Rng) -> Restart {
+    let node = rng.random_range(1..=plan.nodes);
+    let exit = match rng.random_range(0..3) {
+        _ if plan.durability == Durability::PageCache => Exit::Shutdown,
+        0 => Exit::Shutdown,
+        // In a cluster it would leave half-open connections, which fail later requests.
+        1 if plan.nodes == 1 => Exit::PowerLoss,
+        _ => Exit::Crash,
+    };
+    (node, exit, rng.random_range(SECOND / 5..SECOND))
 }

@@ -1,0 +1,116 @@
+//! Wrong clocks and old timestamps delete nothing early (docs/adr/0028).
+
+use crate::answer;
+use crate::bench::Bench;
+use crate::trio::Trio;
+use klamm_core::broker::Alert;
+use klamm_core::error::ErrorCode as E;
+use klamm_core::id::{ConnId, Offset};
+use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use std::time::Duration;
+
+const DAY_MS: i64 = 86_400_000;
+const HOUR: Duration = Duration::from_secs(3_600);
+const CHECKS: Duration = Duration::from_secs(5);
+const FAST: &[(&str, &str)] = &[("log.retention.check.interval.ms", "1000")];
+
+fn has_note(trio: &Trio, text: &str) -> bool {
+    trio.notes.iter().any(|(_, note)| note.contains(text))
+}
+
+#[test]
+fn a_leader_whose_clock_is_days_ahead_deletes_nothing_and_is_named() {
+    // One of them is the active controller.
+    for node in 1..=3 {
+        for restarts in [false, true] {
+            let mut trio = Trio::new(FAST);
+            let topics = ["a", "b", "c", "d", "e", "f"];
+            for topic in topics {
+                trio.create(topic, 1, &[("min.insync.replicas", "1")]);
+                assert_eq!(trio.produce(topic, 4, -1), E::NONE);
+            }
+            trio.set_clock_error(node, 8 * DAY_MS);
+            if restarts {
+                trio.kill(node);
+                trio.start(node);
+            }
+            trio.pass(6 * CHECKS);
+            assert_eq!(topics.map(|topic| trio.ends(trio.leader(topic), topic)), [[0, 4, 4, 4]; 6]);
+            assert!(has_note(&trio, &format!("the clock of node {node} is 8 days ahead of the cluster's time")), "{:?}", trio.notes);
+            assert_eq!(trio.broker(node).view().alerts(), [Alert::ClockSkew]);
+
+            trio.set_clock_error(node, 0);
+            trio.pass(CHECKS);
+            assert_eq!(trio.broker(node).view().alerts(), []);
+        }
+    }
+}
+
+#[test]
+fn what_a_leader_stamps_while_its_clock_is_years_behind_lasts_for_the_retention() {
+    let mut trio = Trio::new(FAST);
+    (1..=3).for_each(|node| trio.set_clock_error(node, 20_000 * DAY_MS));
+    trio.create("t", 3, &[("message.timestamp.type", "LogAppendTime")]);
+    let leader = trio.leader("t");
+    trio.set_clock_error(leader, 10_000 * DAY_MS);
+    assert_eq!(trio.produce("t", 4, -1), E::NONE);
+    let start_after = |trio: &mut Trio, days: i64| {
+        (1..=3).for_each(|node| trio.set_clock_error(node, (20_000 + days) * DAY_MS));
+        trio.pass(CHECKS);
+        trio.ends(leader, "t")[0]
+    };
+    assert_eq!([0, 6, 8].map(|days| start_after(&mut trio, days)), [0, 0, 4]);
+}
+
+fn create(bench: &mut Bench, retention_ms: &str) {
+    let configs = vec![CreatableTopicConfig { name: "retention.ms".to_owned(), value: Some(retention_ms.to_owned()) }];
+    let topic = CreatableTopic { name: "t".to_owned(), num_partitions: 1, replication_factor: 1, configs, ..Default::default() };
+    let created = answer!(CreateTopics, bench.ask(7, CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }));
+    assert_eq!(created.topics[0].error_code, E::NONE);
+}
+
+fn start(bench: &mut Bench) -> Offset {
+    bench.pass(CHECKS);
+    let view = bench.broker.view();
+    view.partitions().find(|partition| &*partition.topic == "t").and_then(|partition| view.log_start(partition)).expect("it is online")
+}
+
+#[test]
+fn a_lone_node_deletes_nothing_until_a_jump_has_lasted_for_a_day() {
+    for restarts in [false, true] {
+        let mut bench = Bench::new(FAST);
+        create(&mut bench, "604800000");
+        assert_eq!(bench.produce("t", 0, 3), E::NONE);
+        bench.step_clock(30 * DAY_MS);
+        for _ in 0..3 {
+            if restarts {
+                bench.crash();
+            }
+            assert_eq!(start(&mut bench), Offset(0));
+            assert_eq!(bench.broker.view().alerts(), [Alert::ClockJump]);
+            bench.later(8 * HOUR);
+        }
+        // This store has no file times, so after a restart the records count as just appended.
+        bench.later(if restarts { 24 * HOUR } else { Duration::ZERO });
+        assert_eq!(start(&mut bench), Offset(3));
+        assert_eq!(bench.broker.view().alerts(), []);
+    }
+}
+
+#[test]
+fn records_with_old_timestamps_stay_for_the_retention_or_a_day() {
+    for (retention_ms, hours) in [("7200000", 2), ("604800000", 24)] {
+        let mut bench = Bench::new(&[FAST[0], ("log.clock.jump.probation.ms", "0")]);
+        bench.step_clock(20_000 * DAY_MS);
+        create(&mut bench, retention_ms);
+        let seconds = bench.now().wall.0 / 1000;
+        let correlation = bench.send_records(ConnId(1), -1, 1_000, &[seconds]);
+        bench.settle();
+        let response = answer!(Produce, bench.answer(correlation).expect("it is acknowledged"));
+        assert_eq!(response.responses[0].partition_responses[0].error_code, E::NONE);
+        bench.later(hours * HOUR - 2 * CHECKS);
+        assert_eq!(start(&mut bench), Offset(0));
+        bench.later(2 * CHECKS);
+        assert_eq!(start(&mut bench), Offset(1));
+    }
+}

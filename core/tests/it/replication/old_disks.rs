@@ -1,0 +1,169 @@
+//! Nodes that start on an old copy of their disks, or on empty ones.
+
+use super::recovery::{NODES, SETTLED, controller, kill_all};
+use super::*;
+use crate::trio::DiskCopy;
+use klamm_core::broker::Alert;
+use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+
+fn assert_records(trio: &Trio, topic: &str, count: i64) {
+    for node in NODES {
+        assert_eq!(trio.bases(node, topic), (0..count).collect::<Vec<_>>(), "node {node}: {:?}", trio.notes);
+    }
+}
+
+#[test]
+fn a_broker_on_an_old_copy_is_not_elected_over_an_intact_one() {
+    passes!("the logs of two eligible replicas are compared");
+    for (victim, second) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
+        let mut trio = with_records(&[], 4);
+        let copy = trio.copy_disks(victim);
+        // No high watermark checkpoint covers these.
+        assert_eq!(trio.produce("t", 4, -1), E::NONE);
+        kill_all(&mut trio);
+        trio.put_back(victim, copy);
+        for node in [victim, second, 6 - victim - second] {
+            trio.start(node);
+            trio.pass(SETTLED);
+        }
+        assert_records(&trio, "t", 8);
+        assert_eq!(trio.produce("t", 1, -1), E::NONE);
+    }
+}
+
+#[test]
+fn two_of_three_nodes_serve_after_all_have_crashed() {
+    passes!("a restarted majority stops waiting for the other voters");
+    let mut trio = with_records(&[], 4);
+    kill_all(&mut trio);
+    [1, 2].into_iter().for_each(|node| trio.start(node));
+    trio.pass(SETTLED);
+    assert_eq!(trio.produce("t", 1, -1), E::NONE);
+    assert_eq!(trio.ends(trio.leader("t"), "t"), [0, 5, 5, 5]);
+}
+
+/// The only member of the ISR leads with 4 records. The other replicas have committed 8, and do not fetch. Returns the leader.
+fn with_leader_on_old_copy() -> (Trio, i32) {
+    passes!("a leader is elected from the ELR");
+    let fixed =
+        [("min.insync.replicas", "1"), ("auto.leader.rebalance.enable", "false"), ("replica.fetch.unreachable.timeout.ms", "600000")];
+    let mut trio = with_records(&fixed, 4);
+    let leader = trio.leader("t");
+    let copy = trio.copy_disks(leader);
+    assert_eq!(trio.produce("t", 4, -1), E::NONE);
+    trio.pass(Duration::from_secs(2));
+    trio.followers("t").into_iter().for_each(|node| trio.starve(node, true));
+    trio.pass(Duration::from_secs(2));
+    // An idle follower stays in sync.
+    assert_eq!(trio.produce("t", 1, 1), E::NONE);
+    trio.pass(3 * SETTLED);
+    assert_eq!(trio.isr("t"), [leader]);
+    trio.kill(leader);
+    trio.put_back(leader, copy);
+    trio.start(leader);
+    trio.pass(SETTLED);
+    assert_eq!((trio.leader("t"), trio.ends(leader, "t")), (leader, [0, 4, 4, 4]));
+    (trio, leader)
+}
+
+#[test]
+fn a_follower_with_committed_records_replaces_a_leader_that_lacks_them() {
+    passes!("a follower keeps committed records that its leader lacks");
+    let (mut trio, leader) = with_leader_on_old_copy();
+    NODES.into_iter().for_each(|node| trio.starve(node, false));
+    trio.pass(SETTLED);
+    assert_ne!(trio.leader("t"), leader);
+    assert_records(&trio, "t", 8);
+    assert_eq!(trio.isr("t"), NODES);
+    NODES.into_iter().for_each(|node| assert_eq!(trio.broker(node).view().alerts(), []));
+}
+
+#[test]
+fn two_committed_histories_are_both_kept_until_an_operator_chooses() {
+    let (mut trio, leader) = with_leader_on_old_copy();
+    assert_eq!(trio.produce("t", 2, -1), E::NONE);
+    NODES.into_iter().for_each(|node| trio.starve(node, false));
+    trio.pass(SETTLED);
+    assert_eq!((trio.leader("t"), trio.isr("t")), (leader, vec![leader]));
+    for follower in trio.followers("t") {
+        assert_eq!(trio.ends(follower, "t"), [0, 8, 8, 8]);
+        assert_eq!(trio.broker(follower).view().alerts(), [Alert::LogConflict]);
+        assert!(says(&trio, follower, "keeps the committed offsets 4 to 8"));
+    }
+    let topic_partitions = Some(vec![TopicPartitions { topic: "t".to_owned(), partitions: vec![PartitionIndex(0)] }]);
+    let response = answer!(ElectLeaders, trio.ask(leader, 2, ElectLeadersRequest { election_type: 1, topic_partitions, timeout_ms: 1000 }));
+    assert_eq!(response.replica_election_results[0].partition_result[0].error_code, E::NONE);
+    trio.pass(SETTLED);
+    assert_records(&trio, "t", 6);
+    NODES.into_iter().for_each(|node| assert_eq!(trio.broker(node).view().alerts(), []));
+}
+
+#[test]
+fn empty_voters_wait_for_the_one_that_has_data() {
+    for (survivor, is_running) in NODES.into_iter().flat_map(|node| [(node, false), (node, true)]) {
+        let mut trio = with_records(&[], 8);
+        let emptied: Vec<i32> = NODES.into_iter().filter(|node| *node != survivor).collect();
+        NODES.into_iter().for_each(|node| trio.freeze(node));
+        NODES.into_iter().filter(|node| !is_running || *node != survivor).for_each(|node| trio.kill(node));
+        for node in &emptied {
+            trio.put_back(*node, DiskCopy::default());
+            trio.start(*node);
+        }
+        trio.pass(SETTLED);
+        assert_eq!(controller(&trio, &emptied), None);
+        if is_running {
+            trio.thaw(survivor);
+        } else {
+            trio.start(survivor);
+        }
+        trio.pass(2 * SETTLED);
+        assert_records(&trio, "t", 8);
+        assert_eq!(trio.produce("t", 1, -1), E::NONE);
+    }
+}
+
+/// The topic "u" is committed while the first node is down. All are down now, and the second has a copy from before that.
+fn with_metadata_on_one_voter() -> (Trio, [i32; 3]) {
+    let mut trio = with_records(&[], 4);
+    let first = controller(&trio, &NODES).expect("the quorum has a leader");
+    let (second, third) = (first % 3 + 1, (first + 1) % 3 + 1);
+    let copy = trio.copy_disks(second);
+    trio.kill(first);
+    trio.pass(SETTLED);
+    let topics = vec![CreatableTopic { name: "u".to_owned(), num_partitions: 1, replication_factor: 2, ..Default::default() }];
+    let response = answer!(CreateTopics, trio.ask(third, 7, CreateTopicsRequest { topics, timeout_ms: 1000, ..Default::default() }));
+    assert_eq!(response.topics[0].error_code, E::NONE);
+    trio.pass(SETTLED);
+    assert_eq!(trio.produce("u", 3, -1), E::NONE);
+    [second, third].into_iter().for_each(|node| trio.freeze(node));
+    [second, third].into_iter().for_each(|node| trio.kill(node));
+    trio.put_back(second, copy);
+    [first, second].into_iter().for_each(|node| trio.start(node));
+    (trio, [first, second, third])
+}
+
+#[test]
+fn a_restarted_majority_waits_for_the_voter_with_the_longest_log() {
+    let (mut trio, [first, second, third]) = with_metadata_on_one_voter();
+    trio.pass(Duration::from_secs(8));
+    assert_eq!(controller(&trio, &[first, second]), None);
+    trio.start(third);
+    trio.pass(SETTLED);
+    assert_eq!([second, third].map(|node| trio.bases(node, "u")), [[0, 1, 2]; 2]);
+}
+
+#[test]
+fn a_voter_that_comes_too_late_keeps_its_committed_metadata() {
+    passes!("a node keeps committed metadata that its leader lacks");
+    let (mut trio, [first, second, third]) = with_metadata_on_one_voter();
+    let before = trio.bases(third, "__cluster_metadata");
+    trio.pass(SETTLED);
+    assert!(controller(&trio, &[first, second]).is_some());
+    trio.allow_halts();
+    trio.start(third);
+    trio.pass(SETTLED);
+    let halted = NODES.into_iter().filter(|node| says(&trio, *node, "lacks the committed metadata")).count();
+    assert_ne!(halted, 0, "{:?}", trio.notes);
+    assert!(trio.bases(third, "__cluster_metadata").starts_with(&before));
+    assert_eq!(trio.bases(third, "u"), [0, 1, 2]);
+}

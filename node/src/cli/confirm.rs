@@ -1,0 +1,41 @@
+//! The step before a command destroys something: it says what is lost, and asks on a terminal.
+
+use clap::Args;
+use std::io::{self, IsTerminal as _};
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct Confirm {
+    /// Show what would happen, and change nothing
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Do not ask for confirmation. Without a terminal, the command never asks
+    #[arg(short = 'y', long)]
+    yes: bool,
+}
+
+impl Confirm {
+    /// Prints the `losses`, and returns whether to go on. A dry run does not. Fails if the user declines.
+    pub(super) fn approve(self, losses: &[String]) -> Result<bool, String> {
+        if self.dry_run {
+            losses.iter().for_each(|loss| println!("{loss}"));
+            eprintln!("dry run: nothing was changed");
+            return Ok(false);
+        }
+        losses.iter().for_each(|loss| eprintln!("{loss}"));
+        if losses.is_empty() || self.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+            return Ok(true);
+        }
+        eprint!("Continue? [y/N] ");
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer).map_err(|error| format!("cannot read the answer: {error}"))?;
+        match answer.trim().to_lowercase().as_str() {
+            "y" | "yes" => Ok(true),
+            _ => Err("not confirmed; nothing was changed".to_owned()),
+        }
+    }
+}
+
+/// A number of offsets in words. Transaction markers and compacted records have offsets too, so there may be fewer records.
+pub(super) fn records(count: Option<i64>) -> String {
+    count.map_or_else(|| "an unknown number of records".to_owned(), |count| format!("up to {count} record(s)"))
+}

@@ -1,0 +1,104 @@
+//! `klamm topic trim`: deletes the oldest records of a topic.
+
+use super::TIMEOUT_MS;
+use crate::cli::ask::{accept, leader};
+use crate::cli::configs::{self, TOPIC};
+use crate::cli::confirm::{Confirm, records};
+use crate::cli::offsets::{self, Bounds, Offsets};
+use crate::cli::output::outln;
+use crate::cli::position::{self, Position};
+use crate::cli::{time, undated};
+use crate::client::admin::{Admin, unexpected_response};
+use clap::Args;
+use klamm_core::client::TopicPartition;
+use klamm_core::client::io::Address;
+use klamm_core::error::ErrorCode;
+use klamm_core::id::Offset;
+use klamm_core::protocol::{Request, Response};
+use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+
+#[derive(Debug, Args)]
+#[command(after_help = position::HELP)]
+pub(super) struct Trim {
+    /// Topic, or a single partition as TOPIC:PARTITION
+    #[arg(value_name = "TOPIC")]
+    place: String,
+    /// Delete the records before this position
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = position::parse)]
+    before: Position,
+    #[command(flatten)]
+    confirm: Confirm,
+}
+
+impl Trim {
+    pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
+        let parts = offsets::partitions(admin, &self.place).await?;
+        let Some(topic) = parts.first().map(|part| part.topic.to_string()) else { return Ok(()) };
+        let bounds = offsets::bounds(admin, &parts).await?;
+        check_policy(admin, &topic).await?;
+        let wanted = self.wanted(admin, &bounds).await.map_err(|why| format!("{why}; nothing was deleted"))?;
+        let (starts, ends) = &bounds;
+        if self.confirm.dry_run {
+            wanted.iter().for_each(|(part, offset)| outln!("{part}: the log start offset would move from {} to {offset}", starts[part]));
+        }
+        let (count, all) = (offsets::distance(starts, &wanted), offsets::distance(starts, ends));
+        let loss = format!("{}: this deletes {} of {all}", self.place, records(Some(count)));
+        if !self.confirm.approve((count > 0).then_some(loss).as_slice())? {
+            return Ok(());
+        }
+        let metadata = admin.metadata(Some(&[topic])).await?;
+        for (part, offset) in wanted {
+            delete_records(admin, &leader(&metadata, &part)?, &part, offset).await?;
+            outln!("{part}: the log start offset moved from {} to {offset}", starts[&part]);
+        }
+        Ok(())
+    }
+
+    /// The new log start offsets.
+    async fn wanted(&self, admin: &mut Admin, bounds: &Bounds) -> Result<Offsets, String> {
+        if let Position::Backward(count) = self.before {
+            return Err(format!("`--before -{count}` has no unit; write `-{count}d` for days, or `latest-{count}` for offsets"));
+        }
+        let (starts, ends) = bounds;
+        let position = offsets::settle(self.before, ends)?;
+        let mut wanted = offsets::resolve(admin, bounds, None, position).await?;
+        for (part, offset) in &mut wanted {
+            if *offset > ends[part] {
+                return Err(format!("offset {offset} is not in {part}, which ends at {}", ends[part]));
+            }
+            *offset = starts[part].max(*offset);
+            if let Position::Time(before) = position
+                && let Some(record) = undated::first(admin, part, starts[part]..*offset).await?
+            {
+                return Err(format!(
+                    "{part}: the record at offset {0} has the timestamp {1}, so it may be newer than {2}; trim by offset instead, as with \
+                     `klamm topic trim {3}:{4} --before offset:{0}`",
+                    record.offset,
+                    record.timestamp.0,
+                    time::format(before),
+                    part.topic,
+                    part.partition
+                ));
+            }
+        }
+        Ok(wanted)
+    }
+}
+
+/// Reports in advance what the broker would refuse, if the configs can be read.
+async fn check_policy(admin: &mut Admin, topic: &str) -> Result<(), String> {
+    let settings = configs::describe(admin, None, TOPIC, topic).await.unwrap_or_default();
+    if configs::value(&settings, "cleanup.policy") == Some("compact") {
+        return accept(&format!("cannot delete records of `{topic}`"), ErrorCode::POLICY_VIOLATION, Some("the topic is only compacted"));
+    }
+    Ok(())
+}
+
+async fn delete_records(admin: &mut Admin, at: &Address, part: &TopicPartition, offset: Offset) -> Result<(), String> {
+    let partitions = vec![DeleteRecordsPartition { partition_index: part.partition, offset }];
+    let topics = vec![DeleteRecordsTopic { name: part.topic.to_string(), partitions }];
+    let response = admin.send_to(at, Request::DeleteRecords(DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS }), 2).await?;
+    let Response::DeleteRecords(response) = response else { return Err(unexpected_response(&response)) };
+    let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
+    results.try_for_each(|result| accept(&format!("cannot delete records of {part}"), result.error_code, None))
+}

@@ -1,0 +1,89 @@
+//! Admits HTTP requests with the node's ACLs and with the logins of its SASL listeners (docs/adr/0032).
+
+use crate::monitoring::http::sender::Login;
+use crate::monitoring::http::{Access, Admission, Sender};
+use crate::security::Security;
+use klamm_core::broker::View;
+use klamm_core::id::Offset;
+use klamm_core::security::acl::Acls;
+use klamm_core::security::sasl::Mechanism;
+use klamm_core::security::scram::{Credential, Scram};
+use klamm_core::security::{Authorizer, Identity, Secret};
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex};
+
+#[derive(Debug, Default)]
+pub(super) struct Logins {
+    /// The ACLs at a metadata offset. Requests share them, since each copy holds up the broker.
+    acls: Mutex<Option<(Offset, Arc<Acls>)>>,
+    /// Held while a password is hashed, so that guessing takes at most one core.
+    hashing: AssertUnwindSafe<Arc<tokio::sync::Mutex<()>>>,
+}
+
+/// What the metadata says at the time of a request.
+pub(super) enum Policy {
+    Open,
+    NotLoaded,
+    Acls { authorizer: Authorizer, acls: Arc<Acls>, credentials: Vec<Credential> },
+}
+
+impl Logins {
+    /// Runs on the broker's thread. `user` is the name in the request's login.
+    pub(super) fn policy(&self, view: View<'_>, user: Option<&str>) -> Policy {
+        if !view.authorizer().is_enabled() {
+            return Policy::Open;
+        }
+        if !view.is_caught_up() {
+            return Policy::NotLoaded;
+        }
+        let (security, mut cached) = (view.image().security(), self.acls.lock().expect("nobody panics while holding it"));
+        cached.take_if(|(offset, _)| *offset != view.applied());
+        let (_, acls) = cached.get_or_insert_with(|| (view.applied(), Arc::new(security.acls().clone())));
+        let credentials = Scram::ALL.into_iter().filter_map(|scram| security.credential(user?, scram)).cloned().collect();
+        Policy::Acls { authorizer: view.authorizer().clone(), acls: Arc::clone(acls), credentials }
+    }
+
+    pub(super) async fn admit(&self, sender: &Sender, policy: Policy, security: &Security, is_broker: bool) -> Admission {
+        let (authorizer, acls, mut credentials) = match policy {
+            Policy::Open => return Admission::Anonymous(Access::Unrestricted),
+            Policy::NotLoaded => return Admission::Anonymous(Access::Unknown("the node has not loaded the ACLs yet")),
+            Policy::Acls { authorizer, acls, credentials } => (authorizer, acls, credentials),
+        };
+        let listeners = || security.listeners().iter().filter_map(|listener| listener.sasl.as_ref());
+        let user = match &sender.login {
+            None if sender.is_foreign => return Admission::Anonymous(Access::Nothing),
+            None => return Admission::Anonymous(Access::Acls { authorizer, acls, identity: Identity::anonymous(sender.ip) }),
+            Some(Login::Password { user, password }) => {
+                // A controller's listeners rarely have SCRAM, although the cluster uses it.
+                credentials.retain(|it| !is_broker || listeners().any(|sasl| sasl.mechanisms.contains(&Mechanism::Scram(it.scram()))));
+                let is_plain = !password.expose().is_empty() && listeners().any(|sasl| sasl.core.has_plain_user(user, password));
+                (is_plain || self.has_password(credentials, password).await).then(|| user.clone())
+            }
+            Some(Login::Token(token)) => subject(security, token).await,
+            Some(Login::Malformed) => None,
+        };
+        let Some(user) = user else { return Admission::WrongLogin };
+        Admission::LoggedIn(Access::Acls { authorizer, acls, identity: Identity::user(&user, sender.ip) })
+    }
+
+    async fn has_password(&self, credentials: Vec<Credential>, password: &Secret) -> bool {
+        let (turn, password) = (Arc::clone(&self.hashing.0).lock_owned().await, password.clone());
+        let hash = move || {
+            let _turn = turn;
+            credentials.iter().any(|credential| credential.has_password(&password))
+        };
+        tokio::task::spawn_blocking(hash).await.unwrap_or(false)
+    }
+}
+
+/// The user of a token that one of the listeners accepts.
+async fn subject(security: &Security, token: &Secret) -> Option<String> {
+    for listener in security.listeners() {
+        if let Some(validator) = listener.sasl.as_ref().and_then(|sasl| sasl.validator.clone())
+            && let Ok(verified) = validator.verify(token.clone()).await
+        {
+            return Some(verified.subject).filter(|subject| !subject.is_empty());
+        }
+    }
+    None
+}

@@ -1,4 +1,0 @@
-//! The interface that a simulated client implements.
-
-pub use crate::compat::actor::{Actor, FromClient, ToClient};
-pub use crate::world::actor::ClientId;

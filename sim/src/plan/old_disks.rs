@@ -1,0 +1,37 @@
+//! Plans the mistake of starting nodes on old or empty disks.
+
+use super::current::{Fault, Plan};
+use super::{LOAD, MS, SECOND, TopicKnobs};
+use crate::random::Random as _;
+use klamm_core::collections::SharedSort as _;
+use klamm_core::config::Durability;
+use klamm_core::rng;
+
+impl Plan {
+    /// Adds one such mistake to two thirds of the runs in which no other fault can destroy a copy of a record.
+    pub(super) fn with_old_disks(mut self) -> Self {
+        let mut rng = rng::stream(self.seed, "old disks");
+        let destroys = |fault: &Fault| {
+            fault.takes_a_disk() || matches!(fault, Fault::Rot { .. } | Fault::Spoil { .. } | Fault::BreakDisk { .. } | Fault::FailReads(_))
+        };
+        let is_exposed = self.durability == Durability::PageCache || self.faults.iter().any(|(_, fault)| destroys(fault));
+        if is_exposed || self.has_kafka_dialect() || self.brokers().count() < 2 || rng.random_ratio(1, 3) {
+            return self;
+        }
+        let (down, all) = (rng.random_range(100 * MS..5 * SECOND), rng.random_ratio(2, 3));
+        let has_fixed_voters = self.quorum.is_none() && self.voters().count() >= 3;
+        let fault = if has_fixed_voters && rng.random_bool(0.5) {
+            Fault::EmptyVoters { down, all }
+        } else {
+            Fault::OldCopy { age: rng.random_range(10 * MS..8 * SECOND), down, all }
+        };
+        self.topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
+        if matches!(fault, Fault::EmptyVoters { .. }) && self.controllers == 0 {
+            let nodes = i16::try_from(self.nodes).expect("few nodes");
+            self.topics.iter_mut().for_each(|topic| topic.replication = nodes.min(5));
+        }
+        self.faults.push((rng.random_range(3 * SECOND..LOAD - 14 * SECOND), fault));
+        self.faults.shared_sort();
+        self
+    }
+}

@@ -1,0 +1,33 @@
+//! A snapshot of a whole disk, which an operator can put back.
+
+use super::{Disk, Ino, Inode, NameChange};
+use klamm_core::collections::SortedMap;
+
+/// What a disk held at one moment, including what was not synced yet.
+#[derive(Clone, Debug)]
+pub(crate) struct DiskCopy {
+    inodes: Vec<Inode>,
+    names: SortedMap<String, Option<Ino>>,
+    durable: SortedMap<String, Option<Ino>>,
+    changes: SortedMap<String, Vec<NameChange>>,
+}
+
+impl Disk {
+    pub(crate) fn copy(&self) -> DiskCopy {
+        let state = self.lock_state();
+        DiskCopy {
+            inodes: state.inodes.clone(),
+            names: state.names.clone(),
+            durable: state.durable.clone(),
+            changes: state.changes.clone(),
+        }
+    }
+
+    /// No process may be using the disk.
+    pub(crate) fn put_back(&self, copy: DiskCopy) {
+        let mut state = self.lock_state();
+        (state.inodes, state.names, state.durable, state.changes) = (copy.inodes, copy.names, copy.durable, copy.changes);
+        state.used = state.count_used();
+        state.watcher = None;
+    }
+}
