@@ -179,6 +179,19 @@ fn a_partition_whose_folder_holds_another_topics_log_is_offline_and_the_log_stay
 }
 
 #[test]
+fn a_new_topic_gets_the_folder_of_a_log_that_was_left_in_place() {
+    let mut bench = Bench::new(&[]);
+    create(&mut bench, "t", 1);
+    assert_eq!(bench.produce("t", 0, 3), E::NONE);
+    bench.disown("t-0");
+    bench.crash();
+    bench.ask(5, delete_request("t"));
+    create(&mut bench, "t", 1);
+    assert!(bench.notes.iter().any(|note| note.contains("a new replica needs its name")), "{:?}", bench.notes);
+    assert_eq!(bench.produce("t", 0, 1), E::NONE);
+}
+
+#[test]
 fn an_empty_log_with_an_unknown_topic_id_is_replaced() {
     let mut bench = Bench::new(&[]);
     create(&mut bench, "t", 1);

@@ -188,6 +188,11 @@ impl Bench {
         if let StoreOp::Create { log, dir, .. } = &op {
             self.homes.insert(*log, *dir);
         }
+        if matches!(&op, StoreOp::Delete { log, .. } if !self.homes.contains_key(log)) {
+            // A replica that is offline from the start has no log in the store.
+            self.input(Input::Stored { ticket, outcome: Err(StoreFault::Gone) });
+            return true;
+        }
         let dir = self.dir_of(&op);
         let is_unmade = matches!(&op, StoreOp::Delete { log, .. } if !self.logs.contains_key(log));
         let outcome = if self.broken.contains(&dir) && is_unmade {

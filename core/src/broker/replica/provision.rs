@@ -190,6 +190,8 @@ impl ReplicaManager {
             return;
         }
         probe!("a partition in the metadata has no log at the start");
+        // Logs are left in place only once the broker has caught up, so this replica is newer than they are.
+        self.storage.rename_kept_strays(cx, &folder);
         self.create_when_unblocked(cx, image, spec);
     }
 

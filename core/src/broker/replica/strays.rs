@@ -33,7 +33,7 @@ impl ReplicaManager {
             self.storage.rename_stray(cx, found.name, found.log);
         } else {
             cx.warn(format!("{description}; leaving it in place"));
-            self.storage.keep_stray(found.name, dir);
+            self.storage.keep_stray(found.name, dir, found.log);
         }
     }
 

@@ -22,7 +22,7 @@ pub(super) struct Folders {
     /// Names that a new log cannot use yet, with the number of deletions and file updates that hold each.
     held: SortedMap<String, u32>,
     /// Logs that belong to no topic and were left in place.
-    strays: SortedMap<String, DirId>,
+    strays: SortedMap<String, Vec<(DirId, LogId)>>,
 }
 
 impl Folders {
@@ -115,12 +115,21 @@ impl LogManager {
     }
 
     /// Records that a log of no topic stays in place and blocks its folder name.
-    pub(crate) fn keep_stray(&mut self, folder: String, dir: DirId) {
-        self.folders.strays.insert(folder, dir);
+    pub(crate) fn keep_stray(&mut self, folder: String, dir: DirId, log: LogId) {
+        self.folders.strays.entry(folder).or_default().push((dir, log));
+    }
+
+    /// Renames the logs that were left in place under this name, which a new replica needs.
+    pub(crate) fn rename_kept_strays(&mut self, cx: &mut Context, folder: &str) {
+        for (dir, log) in self.folders.strays.remove(folder).unwrap_or_default() {
+            let stray = format!("the log {folder} in {} belongs to no topic", cx.dir(dir).path);
+            cx.warn(format!("{stray}, and a new replica needs its name; renaming its folder to end in -stray"));
+            self.rename_stray(cx, folder.to_owned(), log);
+        }
     }
 
     pub(crate) fn stray_dir(&self, folder: &str) -> Option<DirId> {
-        self.folders.strays.get(folder).copied()
+        self.folders.strays.get(folder)?.first().map(|(dir, _)| *dir)
     }
 
     /// Keeps new logs from using this name until the matching `release_folder`.
