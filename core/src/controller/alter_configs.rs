@@ -66,9 +66,11 @@ impl Planner<'_> {
         let mut records = Vec::new();
         let mut responses = Vec::new();
         for (asked, is_twice) in request.resources.iter().zip(repeated(&named)) {
-            let planned = self
-                .judge_resource(asked.resource_type, &asked.resource_name, is_twice)
-                .and_then(|resource| self.settle(&resource, &replaced(&asked.configs)?, &records));
+            let planned = self.judge_resource(asked.resource_type, &asked.resource_name, is_twice).and_then(|resource| {
+                let mut after = replaced(&asked.configs)?;
+                self.restore_default_min_isr(&resource, &mut after);
+                self.settle(&resource, &after, &records)
+            });
             let (error_code, error_message) = keep(planned, &mut records);
             let (resource_type, resource_name) = (asked.resource_type, asked.resource_name.clone());
             responses.push(whole::AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name });

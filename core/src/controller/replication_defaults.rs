@@ -2,7 +2,7 @@
 
 use super::Agreement;
 use super::features::MIN_ISR;
-use super::image::Resource;
+use super::image::{Resource, ResourceKind};
 use super::plan::Planner;
 use crate::config::Properties;
 use crate::config::quorum::Roles;
@@ -30,6 +30,16 @@ impl Planner<'_> {
         let nodes = Agreement::new(self.image, None, self.config, Roles::of(&self.config.fixed).broker, Uuid::ZERO);
         if let min @ 2.. = nodes.min_isr_of_files(majority) {
             own.insert(MIN_ISR.to_owned(), min.to_string());
+        }
+    }
+
+    /// AlterConfigs resets the configs that it omits. If a topic has its own `min.insync.replicas`, that goes back to the value of a new topic.
+    pub(super) fn restore_default_min_isr(&self, resource: &Resource, after: &mut Properties) {
+        let has_own = resource.kind == ResourceKind::Topic && self.image.properties(resource).contains_key(MIN_ISR);
+        let topic = self.image.topic(&resource.name).filter(|_| has_own);
+        let replicas = topic.and_then(|topic| topic.partitions.values().map(|it| it.replicas.len() - it.adding.len()).min());
+        if let Some(replicas) = replicas {
+            self.add_default_min_isr(after, replicas);
         }
     }
 

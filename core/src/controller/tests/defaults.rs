@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use crate::controller::image::Resource;
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
+use crate::wire::api::alter_configs::{AlterConfigsRequest, AlterConfigsResource, AlterableConfig};
 use crate::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -55,4 +56,16 @@ fn the_keys_override_the_defaults() {
     c.bench.config.fixed.extend([(MIN_ISR, "1"), ("default.replication.factor", "1")].map(|(key, value)| (key.into(), value.into())));
     assert_eq!(create(&mut c, 3, "t", -1, None), Ok((1, 1)));
     assert_eq!(create(&mut c, 3, "u", 3, None), Ok((3, 1)));
+}
+
+#[test]
+fn replacing_the_configs_of_a_topic_does_not_lower_its_default_minimum() {
+    let mut c = Cluster::of(3);
+    assert_eq!(create(&mut c, 3, "t", -1, None), Ok((3, 2)));
+    for (name, value, min_isr) in [("retention.ms", "1000", 2), (MIN_ISR, "3", 3), ("retention.ms", "1000", 2), (MIN_ISR, "1", 1)] {
+        let configs = vec![AlterableConfig { name: name.to_owned(), value: Some(value.to_owned()) }];
+        let resources = vec![AlterConfigsResource { resource_type: 2, resource_name: "t".to_owned(), configs }];
+        c.bench.run(|planner| planner.alter_configs(&AlterConfigsRequest { resources, validate_only: false }));
+        assert_eq!(c.bench.controller.planned().topic_config("t", &c.bench.config).min_insync_replicas, min_isr, "{name}={value}");
+    }
 }

@@ -1,8 +1,9 @@
 //! Describing, altering and listing configs. Only the configs of topics are altered.
 
-use super::topic_config::{Kind, Overrides, canonical, is_list, validate};
+use super::topic_config::{Kind, Overrides, add_default_min_isr, canonical, is_list, validate};
 use super::{Checked, Operation, check_topic_name, code, distinct, nth};
 use crate::model::Model;
+use crate::model::cluster::MIN_ISR;
 use crate::model::differences::Difference;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
 use klamm_core::error::ErrorCode;
@@ -100,8 +101,11 @@ fn altered(model: &Model, resource: &AlterConfigsResource, base: Base) -> Checke
         configs.insert(key, new);
     }
     check_topic_name(name)?;
-    let configs = validate(model, configs)?;
-    check(model.topics.contains_key(name), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+    let mut configs = validate(model, configs)?;
+    let topic = model.topics.get(name).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+    if base == Base::Empty && topic.configs.contains_key(MIN_ISR) {
+        add_default_min_isr(model, &mut configs, model.replication_factor(name));
+    }
     Ok(configs)
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Checked, distinct};
 use crate::model::Model;
+use crate::model::cluster::MIN_ISR;
 use crate::model::rule::check;
 use klamm_core::error::ErrorCode;
 use std::collections::BTreeMap;
@@ -104,4 +105,11 @@ pub(super) fn validate(model: &Model, mut configs: Overrides) -> Checked<Overrid
     let promises_syncs = configs.get("flush.messages").is_some_and(|it| it.parse() != Ok(i64::MAX));
     check(!promises_syncs || model.cluster.setting("log.durability") != Some("page-cache"), ErrorCode::INVALID_CONFIG)?;
     Ok(configs)
+}
+
+/// Sets `min.insync.replicas` to a majority of `factor` replicas, unless it is set or the cluster has no such default.
+pub(super) fn add_default_min_isr(model: &Model, configs: &mut Overrides, factor: usize) {
+    if model.cluster.needs_majority && factor > 1 {
+        configs.entry(MIN_ISR.into()).or_insert((factor / 2 + 1).to_string());
+    }
 }

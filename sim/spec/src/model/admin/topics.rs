@@ -2,9 +2,8 @@
 
 use super::configs::{DEFAULT_SOURCE, TOPIC_SOURCE};
 use super::placement::{Change, check_replicas};
-use super::topic_config::{Overrides, validate};
+use super::topic_config::{Overrides, add_default_min_isr, validate};
 use super::{Checked, Operation, Resource, check_topic_name, code, distinct};
-use crate::model::cluster::MIN_ISR;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like, require};
 use crate::model::{Model, Partition, Topic};
 use klamm_core::error::ErrorCode;
@@ -61,10 +60,7 @@ pub(super) fn new_id(model: &Model, id: Uuid) -> Verdict<Uuid> {
 /// The configs and the partitions of a new topic.
 fn plan(model: &Model, topic: &CreatableTopic) -> Checked<(Overrides, Vec<Change>)> {
     let (mut configs, partitions) = plan_as_requested(model, topic)?;
-    let factor = partitions[0].factor();
-    if model.cluster.needs_majority && factor > 1 {
-        configs.entry(MIN_ISR.into()).or_insert((factor / 2 + 1).to_string());
-    }
+    add_default_min_isr(model, &mut configs, partitions[0].factor());
     Ok((configs, partitions))
 }
 
