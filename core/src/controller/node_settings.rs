@@ -2,7 +2,7 @@
 //!
 //! They are the names of features that are never finalized, because Kafka's controller keeps those and drops unknown tagged fields.
 
-use super::image::Image;
+use super::image::{Image, Resource};
 use crate::config::Properties;
 use crate::config::protective::SETTINGS;
 use crate::id::BrokerId;
@@ -101,6 +101,19 @@ impl Image {
         let mut lost = previous.lost_in(&next, is_broker);
         lost.retain(|key| peers.len() == 1 || previous.kept.iter().any(|kept| kept == key));
         lost.into_iter().flat_map(|key| encode(KEPT, key, &previous.values[key])).collect()
+    }
+
+    /// The keys that only this broker sets, and whose defaults would delete or admit more on the other brokers.
+    pub(super) fn settings_only_of(&self, id: BrokerId) -> Vec<&'static str> {
+        let (mut own, mut others) = (NodeSettings::default(), None);
+        for (broker, registration) in self.brokers() {
+            let Some(file) = NodeSettings::decode(setting_features(&registration.features)) else { continue };
+            let settings = if *broker == id { &mut own } else { others.get_or_insert_with(NodeSettings::default) };
+            settings.values.extend(file.values.into_iter().chain(self.properties(&Resource::broker(*broker)).clone()));
+        }
+        let mut lost = others.map_or_else(Vec::new, |others| own.lost_in(&others, true));
+        lost.retain(|key| !self.properties(&Resource::all_brokers()).contains_key(*key));
+        lost
     }
 }
 

@@ -92,12 +92,19 @@ impl Planner<'_> {
     /// Plans that a broker is forgotten: it leaves every ISR and ELR, for it will not come back as the same.
     pub fn unregister_broker(&mut self, request: &UnregisterBrokerRequest) -> Plan<UnregisterBrokerResponse> {
         let id = request.broker_id;
-        let Some(registration) = self.image.brokers().get(&id) else {
-            let error_message = Some(format!("Broker ID {id} is not currently registered"));
-            let response =
-                UnregisterBrokerResponse { error_code: ErrorCode::BROKER_ID_NOT_REGISTERED, error_message, ..Default::default() };
-            return Plan { records: Vec::new(), response };
+        let refuse = |error_code, message: String| Plan {
+            records: Vec::new(),
+            response: UnregisterBrokerResponse { error_code, error_message: Some(message), ..Default::default() },
         };
+        let Some(registration) = self.image.brokers().get(&id) else {
+            return refuse(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("Broker ID {id} is not currently registered"));
+        };
+        let keys = self.image.settings_only_of(id).join(", ");
+        if !keys.is_empty() {
+            let remedy = "Set the intended values on the other brokers first";
+            let message = format!("Only broker {id} sets {keys}, and the defaults would delete or admit more. {remedy}.");
+            return refuse(ErrorCode::POLICY_VIOLATION, message);
+        }
         let mut draft = Draft::new(self);
         draft.count_as(id, Registration { is_fenced: true, ..registration.clone() });
         draft.lose(id);

@@ -103,6 +103,21 @@ fn a_shorter_retention_applies_only_when_the_last_broker_has_it_or_is_unregister
 }
 
 #[test]
+fn a_broker_stays_registered_while_only_it_sets_a_longer_retention_than_the_default() {
+    let mut trio = with_records(&YEAR);
+    trio.restart_with(1, &[OFTEN]);
+    trio.restart_with(2, &[OFTEN]);
+    trio.kill(3);
+    trio.pass(Duration::from_secs(30));
+    let unregister = |trio: &mut Trio| answer!(UnregisterBroker, trio.ask(1, 0, UnregisterBrokerRequest { broker_id: BrokerId(3) }));
+    let refusal = unregister(&mut trio);
+    assert_eq!(refusal.error_code, E::POLICY_VIOLATION);
+    assert!(refusal.error_message.is_some_and(|message| message.starts_with("Only broker 3 sets log.retention.ms,")));
+    set_retention(&mut trio, "");
+    assert_eq!(unregister(&mut trio).error_code, E::NONE);
+}
+
+#[test]
 fn a_file_without_a_line_changes_no_topic_config_until_all_files_lack_it() {
     let settings = [
         ("log.retention.hours", "8760", "retention.ms", "31536000000"),
