@@ -164,6 +164,10 @@ impl Replica {
         let (start, end) = (log.start(), log.end());
         if let Some(former) = self.former.take().filter(|_| (start, end) != (self.start, self.end)) {
             *self = *former;
+            // The crash came after it was emptied, and before its new start was saved.
+            if start == end {
+                self.forget_no_further(end);
+            }
         }
         let is_cut_in_cleaned = std::mem::take(&mut self.is_cut_in_cleaned);
         if may_lose || (is_cut_in_cleaned && (end == start || self.let_go.values().any(|next| *next == end))) {

@@ -118,6 +118,19 @@ fn a_log_that_was_to_begin_anew_may_be_the_old_one_after_a_crash() {
     done.see(&log(5), false).unwrap_err();
 }
 
+/// Seed 960040.
+#[test]
+fn a_crash_can_leave_a_restarted_log_empty_at_an_earlier_start() {
+    let empty = |at| {
+        Log::new(LogId(0), "t-0".to_owned(), Durability::Fsync, Recovered { start: Offset(at), end: Offset(at), ..Recovered::empty() })
+    };
+    let mut replica = replica();
+    replica.see(&empty(5), false).unwrap();
+    replica.clone().see(&empty(2), false).unwrap_err();
+    replica.restart(Offset::ZERO);
+    replica.see(&empty(2), false).unwrap();
+}
+
 /// Seed 12024.
 #[test]
 fn a_log_that_was_to_begin_anew_where_it_ended_is_known_by_its_start() {

@@ -130,8 +130,10 @@ impl Mesh {
 
     /// The same, where its broker may have been told nothing since it was looked at last: most of what a disk does ends without a word to it.
     fn go_on(&mut self, id: u32, is_told: bool) -> Step {
+        const TURNS_MAX: u32 = 1_000_000;
         let (mut step, mut is_told) = (Step::Event, is_told);
-        loop {
+        for turn in 0.. {
+            assert!(turn < TURNS_MAX, "node {id} is in a busy loop: it keeps working while no time passes");
             if self.dies_in_disk(id) {
                 return step;
             }

@@ -60,8 +60,9 @@ impl<T: Tier> IdlePhases<'_, T> {
         self.tier.oracle(|oracle| oracle.on_clients_gone(self.plan));
         self.inject_healed_faults().await?;
         self.tier.oracle(Oracle::on_idle);
-        // With small fetches, followers fall behind its producers by more than a handover waits for.
-        if rng::stream(self.plan.seed, "handover").random_ratio(1, 2) && !self.plan.fetchers.is_some_and(FetcherKnobs::are_small) {
+        // With small fetches, followers fall behind its producers by more than a handover waits for. Kafka's brokers do not hand over.
+        let can_hand_over = !self.plan.fetchers.is_some_and(FetcherKnobs::are_small) && !self.plan.has_kafka_without_extensions();
+        if rng::stream(self.plan.seed, "handover").random_ratio(1, 2) && can_hand_over {
             self.run_handovers().await?;
         }
 
