@@ -283,6 +283,7 @@ pub(crate) mod tests {
             last_known_elr: ids(&[]),
             unverified: ids(&[]),
             forced_epoch: LeaderEpoch(-1),
+            unverified_epoch: LeaderEpoch(-1),
         }
     }
 

@@ -122,11 +122,11 @@ impl Broker {
         let tail_bytes_max = config.tail_bytes_max;
         let mut cx = Context::new(config, seed);
         let lifecycle = Lifecycle::new(&cx, &recovered, &files);
-        let was_synced = ran_with_fsync(&files);
-        let has_lost_tails = !was_synced && recovered.dirs.iter().any(|dir| dir.clean.is_none());
+        // An old copy of the disk looks like a crash, whatever `log.durability` is.
+        let may_have_lost_tails = recovered.dirs.iter().any(|dir| dir.clean.is_none());
         let storage = LogManager::new(&mut cx, recovered, &files);
         let mut replicas = ReplicaManager::new(&cx, storage, tail_bytes_max);
-        if has_lost_tails {
+        if may_have_lost_tails {
             replicas.note_lost_tails();
         }
         replicas.restore_pending_moves(files.get(PENDING_MOVES_FILE).map_or(&[], |file| file));

@@ -35,6 +35,8 @@ pub struct Partition {
     pub unverified: Vec<BrokerId>,
     /// The last leader epoch whose election an operator has allowed to lose committed records, or -1.
     pub forced_epoch: LeaderEpoch,
+    /// The first leader epoch, since all replicas were last in sync, whose leader was elected after a crash with no other log to compare, or -1.
+    pub unverified_epoch: LeaderEpoch,
 }
 
 impl Partition {
@@ -53,6 +55,7 @@ impl Partition {
             last_known_elr: record.last_known_elr.clone().unwrap_or_default(),
             unverified: record.klamm_unverified.clone(),
             forced_epoch: record.klamm_forced_epoch,
+            unverified_epoch: record.klamm_unverified_epoch,
         }
     }
 
@@ -82,10 +85,11 @@ impl Partition {
     }
 
     /// Whether the replica on `broker` can be given up: another one that holds all that is committed can lead at once. Whoever is away may have
-    /// lost something, and says so only when it comes back.
+    /// lost something, and says so only when it comes back. One whose log needs a comparison can lead only if a second one is there.
     #[must_use]
     pub fn can_spare(&self, broker: BrokerId, brokers: &BTreeMap<BrokerId, Registration>) -> bool {
-        self.isr.iter().chain(&self.elr).any(|member| *member != broker && self.can_lead(*member, brokers))
+        let others = || self.isr.iter().chain(&self.elr).filter(|member| **member != broker && self.can_lead(**member, brokers));
+        others().any(|member| !self.needs_comparison(*member)) || others().count() >= 2
     }
 
     /// Whether the replica on `broker` holds all that is committed, and can lead at once.
@@ -143,8 +147,19 @@ impl Partition {
         if record.leader_recovery_state != -1 {
             next.is_recovering = record.leader_recovery_state == 1;
         }
+        if next.isr.len() == next.replicas.len() {
+            next.unverified_epoch = LeaderEpoch(-1);
+        } else if next.unverified_epoch.0 < 0 && self.elects_unverified(record) {
+            next.unverified_epoch = next.leader_epoch;
+        }
         next.partition_epoch += 1;
         next
+    }
+
+    /// Whether `record` elects the only candidate after its unclean shutdown.
+    fn elects_unverified(&self, record: &PartitionChangeRecord) -> bool {
+        let has_crashed = self.unverified.contains(&record.leader) || (record.leader_recovery_state == 1 && !record.klamm_is_forced);
+        has_crashed && !self.is_held_by_others(record.leader) && !self.has_only_former_members(record.leader)
     }
 
     pub(super) fn check(&self, topic: &str, index: PartitionIndex) -> Result<(), Contradiction> {

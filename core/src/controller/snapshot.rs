@@ -200,5 +200,6 @@ fn partition_record(topic: &Topic, index: PartitionIndex, partition: &super::ima
         last_known_elr: some(&partition.last_known_elr),
         klamm_unverified: partition.unverified.clone(),
         klamm_forced_epoch: partition.forced_epoch,
+        klamm_unverified_epoch: partition.unverified_epoch,
     }
 }

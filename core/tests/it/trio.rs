@@ -105,6 +105,9 @@ pub(crate) struct DiskCopy {
     saved: BTreeMap<(DirId, String), Bytes>,
 }
 
+/// The name under which a member keeps the mark of a clean shutdown.
+const CLEAN: &str = "clean";
+
 type Slow = Box<dyn Fn(&StoreOp) -> bool>;
 
 /// The cluster and one client.
@@ -252,6 +255,7 @@ impl Trio {
         let member = self.member(node);
         member.seed += 100;
         let dirs: Vec<FoundDir> = opened.iter().map(|dir| member.found(*dir, member.config.dirs[usize::from(dir.0)].id)).collect();
+        member.saved.remove(&(DIRS[0], CLEAN.to_owned()));
         let missing = DIRS.iter().filter(|dir| !opened.contains(dir));
         let offline: Vec<(DirId, String)> = missing.map(|dir| (*dir, "no such folder".to_owned())).collect();
         let mut config = member.config.clone();
@@ -325,6 +329,11 @@ impl Trio {
     pub(crate) fn stop(&mut self, node: i32) {
         self.inputs.push_back((node, Input::Stop));
         self.settle();
+    }
+
+    /// The next start of a node that is down finds the marks of a clean shutdown.
+    pub(crate) fn mark_clean(&mut self, node: i32) {
+        self.member(node).saved.insert((DIRS[0], CLEAN.to_owned()), Bytes::new());
     }
 
     /// The process stands still: nothing is lost, nor answered.
@@ -770,9 +779,14 @@ impl Trio {
         member.saved.remove(&(DIRS[0], name.to_owned())).expect("it was there");
     }
 
+    /// A small file on that disk.
+    pub(crate) fn on_first_disk(&self, node: i32, name: &str) -> Option<String> {
+        self.members[&node].saved.get(&(DIRS[0], name.to_owned())).map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+    }
+
     /// Whether that disk has a small file.
     pub(crate) fn is_on_first_disk(&self, node: i32, name: &str) -> bool {
-        self.members[&node].saved.contains_key(&(DIRS[0], name.to_owned()))
+        self.on_first_disk(node, name).is_some()
     }
 
     /// Somebody makes room there.
@@ -801,7 +815,7 @@ impl Member {
         let metadata = self.logs.values().find(|log| log.dir == dir && log.name == "__cluster_metadata-0");
         let synced = metadata.and_then(|log| Some(encode_tail((log.batches.last()?.header().leader_epoch, log.end()))));
         let saved = files.chain(synced.map(|tail| (SYNCED_METADATA.to_owned(), tail))).collect();
-        FoundDir { dir, id, clean: None, logs, saved }
+        FoundDir { dir, id, clean: self.saved.get(&(DIRS[0], CLEAN.to_owned())).cloned(), logs, saved }
     }
 
     /// The directory that an operation works in.

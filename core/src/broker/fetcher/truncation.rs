@@ -64,8 +64,10 @@ impl ReplicaFetchers {
 
 /// `None` if the logs may only seem to diverge at `to`: a compacted log counts a gap as part of the next epoch.
 fn conflict_at(follower: &Follower, data: &PartitionData, to: Offset) -> Option<Conflict> {
-    // The start of the leader's own epoch is exact.
-    let is_certain = data.klamm_epoch_start < follower.high() || !(data.klamm_has_gaps || follower.log.has_gaps());
+    // The start of the leader's own epoch is exact. That of an epoch since an unverified election is taken as exact, because records may be lost there.
+    let begins_below = |start: Offset| (Offset::ZERO..follower.high()).contains(&start);
+    let has_gaps = data.klamm_has_gaps || follower.log.has_gaps();
+    let is_certain = !has_gaps || begins_below(data.klamm_epoch_start) || begins_below(data.klamm_unverified_start);
     if data.klamm_epoch_start == Offset::UNKNOWN || !is_certain {
         return None;
     }

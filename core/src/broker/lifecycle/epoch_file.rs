@@ -4,7 +4,9 @@ use super::Lifecycle;
 use crate::broker::config::{RecoveredNode, SmallFiles};
 use crate::broker::context::{Context, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
+use crate::broker::storage::lists_lost_tails;
 use crate::config::Durability;
+use crate::controller::image::Registration;
 use crate::id::Ticket;
 use crate::log::repair::NO_EPOCH;
 use crate::store::StoreFault;
@@ -19,7 +21,7 @@ pub use crate::broker::config::EPOCH_FILE;
 pub(super) struct EpochFile {
     /// The epoch to present when registering.
     previous: Option<i64>,
-    /// A directory has no mark of a clean shutdown.
+    /// A directory has no mark of a clean shutdown, or a log has not been in sync since the last crash.
     has_crashed: bool,
     /// The file was there at startup, and may name an epoch.
     was_found: bool,
@@ -34,7 +36,7 @@ impl EpochFile {
     pub(super) fn new(cx: &Context, recovered: &RecoveredNode, files: &SmallFiles) -> Self {
         Self {
             previous: previous_epoch(cx, recovered, files),
-            has_crashed: !was_stopped_cleanly(cx, recovered),
+            has_crashed: !was_stopped_cleanly(cx, recovered) || lists_lost_tails(files),
             was_found: files.get(EPOCH_FILE).is_some_and(|bytes| !bytes.starts_with(NO_EPOCH.as_bytes())),
             write: None,
             is_new: false,
@@ -48,6 +50,11 @@ impl EpochFile {
 
     pub(super) fn has_crashed(&self) -> bool {
         self.has_crashed
+    }
+
+    /// Whether an earlier process has served under a later epoch than that of the file, so that the disk is an old copy.
+    pub(super) fn is_older_than(&self, own: &Registration) -> bool {
+        own.last_served.zip(self.previous).is_some_and(|(served, previous)| previous < served && served < own.epoch)
     }
 
     /// The broker does not ask to be unfenced before the epoch is on disk. The next process could not prove to have kept what it is then assigned.

@@ -110,6 +110,9 @@ impl Lifecycle {
     }
 
     pub(crate) fn on_metadata_changed(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
+        if cx.phase() == Phase::Joining && own_registration(cx, metadata.image()).is_some_and(|own| self.epoch_file.is_older_than(own)) {
+            replicas.note_lost_tails();
+        }
         self.serve_if_unfenced(cx, metadata, replicas);
         self.log_fencing(cx, metadata.image());
         self.hand_over_leaderships(cx, metadata.image(), replicas);

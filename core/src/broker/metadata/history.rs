@@ -78,7 +78,7 @@ impl MetadataManager {
         let leader = cx.controller().map_or_else(String::new, |(id, _)| format!(", node {id},"));
         cx.halt_on_metadata(format!(
             "the active controller{leader} lacks the committed metadata from offset {offset} to {committed}, which this node has. \
-             A controller was started on an empty disk or an old copy of its disk: stop it, and put the right one back. \
+             A controller, not necessarily that one, was started on an empty disk or an old copy of its disk: stop it, and put the right one back. \
              Otherwise choose one of the two logs. {CHOOSE_COPY}"
         ));
         true

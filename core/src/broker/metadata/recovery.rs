@@ -16,8 +16,8 @@ use crate::log::checkpoint::{RECOVERY_FLOOR_FILE, SYNCED_METADATA, decode_tail, 
 use crate::probe;
 use crate::store::op::StoreOp;
 
-pub(super) const CHOOSE_COPY: &str = "To keep this node's changes, delete the *.log and *.checkpoint files in the controller's __cluster_metadata-0, \
-    and run `klamm repair` there with `--from` this node's log directory. To discard them, delete those files on this node instead";
+pub(super) const CHOOSE_COPY: &str = "To keep this node's changes, stop all nodes, delete the *.log and *.checkpoint files in __cluster_metadata-0 \
+    on the controller and on every node that has followed it, and run `klamm repair` on the controller with `--from` this node's log directory. To discard them, delete those files on this node instead";
 
 #[derive(Clone, Debug)]
 pub(super) struct Recovery {

@@ -82,6 +82,8 @@ impl ReplicaManager {
             // Even if it is assigned to `LOST` already: what counts is a response after the corruption was found.
             Role::Leader(_) | Role::Follower(_)
                 if partition.holds_damage()
+                    // Without a leader, a log that is written off goes back in use at once.
+                    && state.leader.is_some()
                     && (assigned == directory::LOST || self.assignments.has_seen_peer(cx, id))
                     && state.can_spare(me, image.brokers())
                     && (!self.is_needed_for_min_isr(cx, image, id) || self.may_offer_leadership(id)) =>

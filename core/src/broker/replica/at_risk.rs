@@ -3,8 +3,8 @@
 //! Those are removed only after all replicas have fetched them. So a log is at risk from the moment that it begins empty or loses its end outside the
 //! ISR, until it is in the ISR again. The risk is durable before the log changes.
 
-use super::ReplicaManager;
 use super::roles::is_registered;
+use super::{METADATA, ReplicaManager};
 use crate::broker::context::Context;
 use crate::broker::storage::Risk;
 use crate::controller::Image;
@@ -23,9 +23,12 @@ pub(super) fn is_in_sync(cx: &Context, image: &Image, id: PartitionId) -> bool {
 }
 
 impl ReplicaManager {
-    /// The previous process may have lost unsynced records.
+    /// The logs may have been longer: the previous process has crashed, or the disk is an old copy.
     pub(crate) fn note_lost_tails(&mut self) {
         self.storage.put_recovered_logs_at_risk();
+        for partition in self.table.values().filter(|partition| partition.id != METADATA) {
+            self.storage.set_risk(&partition.folder(), Risk::Unknown);
+        }
     }
 
     /// Returns whether a follower may append to its empty log now. If not, it has to ask again later.

@@ -60,6 +60,11 @@ fn decode(file: &[u8]) -> Option<BTreeMap<String, Risk>> {
     str::from_utf8(file).ok()?.strip_prefix(VERSION_LINE)?.lines().map(entry).collect()
 }
 
+/// Whether the file lists a log that may have lost its end, and has not been in the ISR since.
+pub(crate) fn lists_lost_tails(files: &SmallFiles) -> bool {
+    files.get(CATCH_UP_FILE).is_some_and(|file| decode(file).is_none_or(|risks| risks.values().any(|risk| *risk == Risk::Unknown)))
+}
+
 impl LogManager {
     pub(super) fn restore_risks(&mut self, files: &SmallFiles) {
         let Some(file) = files.get(CATCH_UP_FILE).filter(|_| !mutant!(CatchUpForgotten)) else { return };
@@ -69,7 +74,7 @@ impl LogManager {
         }
     }
 
-    /// Must be called before any log is claimed.
+    /// Applies to the logs that are not claimed yet.
     pub(crate) fn put_recovered_logs_at_risk(&mut self) {
         for folder in self.unclaimed_folders().filter(|folder| *folder != METADATA_FOLDER).cloned().collect::<Vec<_>>() {
             self.set_risk(&folder, Risk::Unknown);

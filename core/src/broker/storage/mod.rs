@@ -10,7 +10,7 @@ mod folders;
 mod stale_logs;
 
 pub use catch_up::CATCH_UP_FILE;
-pub(crate) use catch_up::Risk;
+pub(crate) use catch_up::{Risk, lists_lost_tails};
 pub(crate) use checkpoints::{CheckpointFile, start_to_checkpoint};
 pub use dir_ids::DIR_IDS_FILE;
 pub(crate) use dir_ids::restore_dir_ids;

@@ -2,6 +2,7 @@
 
 use super::cluster::{Cluster, dir, ids};
 use crate::controller::features::{ISR_CONFIRMATION, LOG_END_REPORTS};
+use crate::controller::image::Partition;
 use crate::controller::{LogDefect, LogEnd, LogEnds, directory};
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::partition::PartitionId;
@@ -9,6 +10,7 @@ use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsRequest, Dir
 use crate::wire::api::broker_registration::Feature;
 use crate::wire::api::elect_leaders::ElectLeadersRequest;
 use crate::wire::api::unregister_broker::UnregisterBrokerRequest;
+use std::collections::BTreeMap;
 
 fn start_uncleanly(c: &mut Cluster, id: i32, life: u8) {
     let mut request = Cluster::registration(id, life, -1);
@@ -181,4 +183,14 @@ fn a_written_off_replica_is_awaited_until_it_reports_its_old_log_or_a_new_one() 
         assign(&mut c, t, 2, &dirs);
         assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 5), (2, 0, 9)])[1], Some(leader));
     }
+}
+
+#[test]
+fn a_corrupt_replica_is_not_given_up_for_one_whose_log_cannot_be_compared_yet() {
+    let (c, t, _) = after_a_crash();
+    let state = Partition { isr: ids(&[2]), elr: ids(&[1, 3]), unverified: ids(&[1, 3]), ..c.partition(t).clone() };
+    let mut brokers: BTreeMap<_, _> = (1..=3).map(|id| (BrokerId(id), c.broker(id).clone())).collect();
+    assert!(state.can_spare(BrokerId(2), &brokers));
+    brokers.remove(&BrokerId(1));
+    assert!(!state.can_spare(BrokerId(2), &brokers));
 }

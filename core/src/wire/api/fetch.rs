@@ -99,6 +99,7 @@ message! {
         klamm_epoch_start: Offset = 12..; tag 10000; default Offset(-1),
         klamm_epoch_checksum: i64 = 12..; tag 10001; default -1,
         klamm_has_gaps: bool = 12..; tag 10002,
+        klamm_unverified_start: Offset = 12..; tag 10003; default Offset(-1),
     }
 
     EpochEndOffset {

@@ -215,6 +215,7 @@ message! {
         last_known_elr: Option<Vec<BrokerId>> = 2..; tag 2,
         klamm_unverified: Vec<BrokerId> = ..; tag 10000,
         klamm_forced_epoch: LeaderEpoch = ..; tag 10001; default LeaderEpoch(-1),
+        klamm_unverified_epoch: LeaderEpoch = ..; tag 10002; default LeaderEpoch(-1),
     }
 }
 

@@ -3,7 +3,8 @@
 use super::recovery::{NODES, SETTLED, controller, kill_all};
 use super::*;
 use crate::trio::DiskCopy;
-use klamm_core::broker::Alert;
+use klamm_core::broker::{Alert, CATCH_UP_FILE};
+use klamm_core::protocol::Response;
 use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 
 fn assert_records(trio: &Trio, topic: &str, count: i64) {
@@ -28,6 +29,62 @@ fn a_broker_on_an_old_copy_is_not_elected_over_an_intact_one() {
         }
         assert_records(&trio, "t", 8);
         assert_eq!(trio.produce("t", 1, -1), E::NONE);
+    }
+}
+
+#[test]
+fn a_clean_restart_does_not_make_an_old_copy_electable() {
+    let mut trio = with_records(&[], 4);
+    let (leader, followers) = (trio.leader("t"), trio.followers("t"));
+    let (first, victim) = (followers[0], followers[1]);
+    let copy = trio.copy_disks(victim);
+    assert_eq!(trio.produce("t", 4, -1), E::NONE);
+    trio.starve(first, true);
+    assert_eq!(trio.produce("t", 1, 1), E::NONE);
+    trio.pass(3 * SETTLED);
+    assert!(!trio.isr("t").contains(&first));
+    kill_all(&mut trio);
+    trio.put_back(victim, copy);
+    // Without a quorum, it stops before it has registered.
+    trio.start(victim);
+    trio.stop(victim);
+    trio.pass(6 * SETTLED);
+    trio.mark_clean(victim);
+    [victim, first].into_iter().for_each(|node| trio.start(node));
+    trio.pass(2 * SETTLED);
+    assert!(trio.broker(victim).view().partitions().all(|it| &*it.topic != "t" || it.leader().is_none()));
+    trio.starve(first, false);
+    trio.start(leader);
+    trio.pass(2 * SETTLED);
+    assert_records(&trio, "t", 9);
+}
+
+#[test]
+fn a_log_on_an_old_copy_is_listed_as_lacking_tombstones_until_it_is_in_sync() {
+    for is_clean in [false, true] {
+        let mut trio = with_records(&[], 4);
+        let victim = trio.followers("t")[0];
+        if is_clean {
+            trio.stop(victim);
+            trio.pass(SETTLED);
+            trio.mark_clean(victim);
+        }
+        let copy = trio.copy_disks(victim);
+        if is_clean {
+            trio.start(victim);
+            trio.pass(SETTLED);
+        }
+        assert_eq!(trio.produce("t", 4, -1), E::NONE);
+        trio.kill(victim);
+        trio.put_back(victim, copy);
+        let is_listed = |trio: &Trio| trio.on_first_disk(victim, CATCH_UP_FILE).is_some_and(|file| file.contains("t-0 unknown"));
+        trio.starve(victim, true);
+        trio.start(victim);
+        trio.pass(SETTLED);
+        assert!(is_listed(&trio), "after a clean shutdown: {is_clean}");
+        trio.starve(victim, false);
+        trio.pass(SETTLED);
+        assert!(!is_listed(&trio));
     }
 }
 
@@ -96,6 +153,30 @@ fn two_committed_histories_are_both_kept_until_an_operator_chooses() {
     trio.pass(SETTLED);
     assert_records(&trio, "t", 6);
     NODES.into_iter().for_each(|node| assert_eq!(trio.broker(node).view().alerts(), []));
+}
+
+#[test]
+fn a_fork_in_a_compacted_log_is_noticed_after_further_epochs() {
+    let (mut trio, leader) = with_leader_on_old_copy();
+    for _ in 0..2 {
+        assert_eq!(trio.produce("t", 6, -1), E::NONE);
+        trio.kill(leader);
+        trio.start(leader);
+        trio.pass(SETTLED);
+    }
+    let report_gaps = |response: &mut Response| {
+        let Response::Fetch(fetch) = response else { return };
+        fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(|data| data.klamm_has_gaps = true);
+    };
+    for node in NODES {
+        trio.tamper(node, Some(report_gaps));
+        trio.starve(node, false);
+    }
+    trio.pass(SETTLED);
+    for follower in trio.followers("t") {
+        assert_eq!(trio.ends(follower, "t"), [0, 8, 8, 8]);
+        assert_eq!(trio.broker(follower).view().alerts(), [Alert::LogConflict]);
+    }
 }
 
 #[test]

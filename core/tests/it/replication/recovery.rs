@@ -57,14 +57,17 @@ fn one_intact_replica_of_each_partition_is_enough() {
 #[test]
 fn no_replica_is_deleted_when_all_are_corrupt() {
     passes!("a corrupt log is kept because its leader does not serve the partition");
-    let mut trio = with_records(&[], 8);
-    kill_all(&mut trio);
-    NODES.iter().for_each(|node| trio.rot(*node, "t", 3, true));
-    NODES.iter().for_each(|node| trio.start(*node));
-    trio.pass(SETTLED);
-    for node in NODES {
-        assert_eq!(trio.bases(node, "t"), (0..8).collect::<Vec<_>>(), "node {node}");
-        assert!(says(&trio, node, "klamm repair"));
+    for is_clean in [false, true] {
+        let mut trio = with_records(&[], 8);
+        kill_all(&mut trio);
+        NODES.iter().filter(|_| is_clean).for_each(|node| trio.mark_clean(*node));
+        NODES.iter().for_each(|node| trio.rot(*node, "t", 3, true));
+        NODES.iter().for_each(|node| trio.start(*node));
+        trio.pass(SETTLED);
+        for node in NODES {
+            assert_eq!(trio.bases(node, "t"), (0..8).collect::<Vec<_>>(), "node {node}");
+            assert!(says(&trio, node, "klamm repair"));
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, RemoteRead, ReplicaManager};
 use crate::collections::{SharedSort as _, SortedMap};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, ConnId, DirId, LogId, Offset, Ticket};
+use crate::id::{BrokerId, ConnId, DirId, LeaderEpoch, LogId, Offset, Ticket};
 use crate::log::Log;
 use crate::partition::PartitionId;
 use crate::request::Token;
@@ -392,6 +392,11 @@ impl Logs<'_> {
                 (data.diverging_epoch.epoch, data.diverging_epoch.end_offset) = (epoch, end);
                 if let Some(leader) = id.and_then(|id| self.replicas.leader(id)).filter(|_| fetch.sender.replica.is_some()) {
                     (data.klamm_epoch_start, data.klamm_has_gaps) = (leader.epoch_start, leader.log.has_gaps());
+                    let unverified = id.and_then(|id| self.metadata.image().partition(id)).map(|state| state.unverified_epoch);
+                    if let Some(LeaderEpoch(first @ 0..)) = unverified {
+                        let before = request.last_fetched_epoch.max(LeaderEpoch(first - 1));
+                        data.klamm_unverified_start = leader.log.epochs().end_of(before, leader.log.end()).1;
+                    }
                 }
             }
             Lookup::PreferredReplica(replica) => {
