@@ -98,6 +98,27 @@ fn a_lone_node_deletes_nothing_until_a_jump_has_lasted_for_a_day() {
 }
 
 #[test]
+fn restarts_and_a_busy_metadata_log_do_not_prolong_a_probation() {
+    let mut bench = Bench::new(&[FAST[0], ("log.clock.jump.probation.ms", "14400000")]);
+    bench.step_clock(30 * DAY_MS);
+    bench.pass(CHECKS);
+    for step in 1..=5 * 12 {
+        let topics = vec![CreatableTopic { name: format!("t{step}"), num_partitions: 1, replication_factor: 1, ..Default::default() }];
+        bench.ask(7, CreateTopicsRequest { topics, timeout_ms: 1000, ..Default::default() });
+        bench.later(HOUR / 12);
+        bench.later(Duration::from_secs(1));
+        if step % 18 == 0 {
+            bench.crash();
+            bench.pass(CHECKS);
+        }
+        if step == 45 {
+            assert_eq!(bench.broker.view().alerts(), [Alert::ClockJump]);
+        }
+    }
+    assert_eq!(bench.broker.view().alerts(), []);
+}
+
+#[test]
 fn records_with_old_timestamps_stay_for_the_retention_or_a_day() {
     for (retention_ms, hours) in [("7200000", 2), ("604800000", 24)] {
         let mut bench = Bench::new(&[FAST[0], ("log.clock.jump.probation.ms", "0")]);

@@ -87,6 +87,12 @@ impl ClusterTime {
         self.time_of(if mutant!(ExpiryByOwnClock) { self.own() } else { self.range().0 })
     }
 
+    /// The time by which a token is valid: this node's clock, unless other nodes overrule it. Either end of the range would refuse valid tokens.
+    pub(crate) fn for_tokens(&self) -> Timestamp {
+        let (earliest, latest) = self.range();
+        self.time_of(self.own().clamp(earliest, latest))
+    }
+
     /// The time by which records expire. Once a jump is older than the retention, so are all records from before it, and the later ones have been
     /// dated by the clock that jumped.
     pub(crate) fn for_retention(&self, retention_ms: Option<i64>) -> Timestamp {
@@ -178,12 +184,11 @@ impl ClusterTime {
         (self.steady, self.confirmed_at, self.is_alone, self.jump) = (offset, Some(self.at()), false, None);
     }
 
-    /// Follows this node's clock if it is the only one, and its jump has lasted for `probation_ms`. With 0, it is also followed if the other nodes
-    /// do not report theirs.
+    /// Follows this node's clock if it is the only one, and its jump has lasted for `probation_ms`. With 0, it is also followed if all other nodes
+    /// that report their clocks have jumped with it.
     pub(crate) fn review(&mut self, nodes: usize, probation_ms: i64) {
-        let has_readings = self.fresh_readings().next().is_some();
-        self.is_alone = nodes <= 1 && !has_readings;
-        if probation_ms == 0 && !has_readings {
+        self.is_alone = nodes <= 1 && self.fresh_readings().next().is_none();
+        if probation_ms == 0 && self.fresh_readings().all(|(_, offset)| agree(offset, self.own()) && !agree(offset, self.steady)) {
             (self.steady, self.jump) = (self.own(), None);
             return;
         }

@@ -5,7 +5,7 @@ use crate::broker::context::{Alert, Context, Jump, Phase};
 use crate::broker::replica::ReplicaManager;
 use crate::collections::SortedSet;
 use crate::controller::{Record, record};
-use crate::id::BrokerId;
+use crate::id::{BrokerId, Offset};
 use crate::time::Instant;
 use crate::wire::api::fetch::{KlammClock, KlammSkew};
 use crate::wire::batch::Batch;
@@ -23,6 +23,8 @@ const SKEWS_MAX: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Clocks {
     next_review: Instant,
+    /// The offset and the age of the last record about the jump that is on probation.
+    recorded_jump: Option<(Offset, i64)>,
     /// The dedicated controllers with wrong clocks, as the active one reports them. `klamm cluster health` asks only brokers.
     skewed_controllers: Vec<KlammSkew>,
 }
@@ -41,6 +43,10 @@ impl MetadataManager {
 
     /// Takes the report in another node's fetch. Apache Kafka and older releases send an empty one.
     pub(crate) fn on_follower_clock(&self, cx: &mut Context, node: BrokerId, report: &KlammClock) {
+        // A node that looks for the leader may ask itself, and its clock must not count twice.
+        if node == cx.me() {
+            return;
+        }
         cx.time_mut().on_reading(node, report.own_time);
         if cx.time().confirmed().is_none() {
             cx.time_mut().adopt(report.cluster_time);
@@ -84,11 +90,28 @@ impl MetadataManager {
     }
 
     fn record_time(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {
-        let is_due = cx.time().trusted().0.abs_diff(self.images.applied_time().0) > RECORD_INTERVAL_MS;
-        if is_due && self.is_active() && self.applied() == self.end() && !replicas.storage().is_full(cx.quorum_config().dir) {
+        let is_idle = cx.time().trusted().0.abs_diff(self.images.applied_time().0) > RECORD_INTERVAL_MS;
+        if (self.is_jump_due(cx) || is_idle)
+            && self.is_active()
+            && self.applied() == self.end()
+            && !replicas.storage().is_full(cx.quorum_config().dir)
+        {
             let (klamm_jump_ms, klamm_jump_age_ms) = cx.time().jump().map_or((0, 0), |jump| (jump.lead_ms, jump.age_ms));
+            self.clocks.recorded_jump = Some((self.end(), klamm_jump_age_ms));
             self.propose(cx, replicas, vec![Record::NoOp(NoOpRecord { klamm_jump_ms, klamm_jump_age_ms, ..Default::default() })]);
         }
+    }
+
+    /// Whether a restart would lose too much of the probation: its last record is old, or a snapshot hides it.
+    fn is_jump_due(&mut self, cx: &Context) -> bool {
+        let Some(jump) = cx.time().jump() else {
+            self.clocks.recorded_jump = None;
+            return false;
+        };
+        let end = self.end();
+        let (offset, age_ms) = *self.clocks.recorded_jump.get_or_insert((end.plus(-1), jump.age_ms));
+        let is_hidden = self.snapshots.newest().is_some_and(|snapshot| snapshot.end > offset);
+        jump.age_ms.abs_diff(age_ms) > RECORD_INTERVAL_MS || (is_hidden && jump.age_ms.unsigned_abs() > RECORD_INTERVAL_MS)
     }
 
     /// The number of voters and unfenced brokers.

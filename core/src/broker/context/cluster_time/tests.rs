@@ -166,3 +166,27 @@ fn a_lone_node_returns_from_a_future_that_it_had_accepted() {
     node.run_alone(24);
     assert_eq!(node.range(), (0, 0));
 }
+
+#[test]
+fn without_probation_the_time_follows_a_jump_of_all_clocks_that_are_reported() {
+    for (other, expected) in [(DAY, DAY), (0, 0)] {
+        let mut node = Node::start(START, 0, START);
+        node.hear(4, &[0]);
+        node.error = DAY;
+        node.hear(4, &[other]);
+        assert_eq!(node.range(), (0, 0), "two of four nodes are no majority");
+        node.time.review(4, 0);
+        assert_eq!(node.range(), (expected, expected));
+    }
+}
+
+#[test]
+fn tokens_are_judged_by_the_own_clock_unless_others_overrule_it() {
+    for error in ERRORS {
+        let mut node = Node::start(START, error, START);
+        node.run_alone(1);
+        assert_eq!(node.time.for_tokens().0 - node.truth, error);
+        node.hear(3, &[0, 0]);
+        assert_eq!(node.time.for_tokens().0, node.truth);
+    }
+}
