@@ -36,10 +36,21 @@ class MixedCluster(SharedCluster):
         phases = {"the signal": time.monotonic()}
         self.stop_node(node, kill)
         phases["the exit"] = time.monotonic()
-        if kill and old != new == security.KAFKA:
+        if old != new == security.KAFKA:
+            if node == BROKERS[0]:
+                self.check_kafka_refuses(node)
             security.run(old, "prepare-for-kafka", self.properties(node))
         self.wait_until_ready(node, *self.launch_node(node, new))
         return phases | {"the node was ready": time.monotonic()}
+
+    def check_kafka_refuses(self, node: int) -> None:
+        """Kafka must exit on the directories of klamm until they are prepared."""
+        log, start = self.launch_node(node, security.KAFKA)
+        code = self.processes_like(node)[node].wait(takeover.START_SECONDS)
+        del self.processes_like(node)[node]
+        output = Path(log).read_bytes()[start:]
+        require(code != 0 and b"first-run-klamm-prepare-for-kafka" in output, f"Kafka exited with {code}:\n{output[-2000:]!r}")
+        os.truncate(log, start)
 
     def processes_like(self, node: int) -> dict[int, subprocess.Popen[bytes]]:
         return self.controller_processes if node in self.controllers and node not in BROKERS else self.processes

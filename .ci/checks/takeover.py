@@ -84,6 +84,9 @@ def switch(workload: Workload, before: state.State, name: str, binary: Path, kil
     (cluster.crash if kill else cluster.stop)()
     if binary != security.KAFKA:
         check_folders(cluster, binary)
+    elif not cluster.runs_kafka():
+        for node in cluster.ids:
+            security.run(Path(cluster.klamm), "prepare-for-kafka", cluster.properties(node))
     start(cluster, name, binary, ends)
     state.compare(f"the state after the switch to {name}", before, state.read(cluster))
     workload.check_duplicates()

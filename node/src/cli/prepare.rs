@@ -6,7 +6,7 @@ use super::serve::world;
 use crate::config::Config;
 use crate::config::bucket::ENABLE;
 use crate::identity::{self, Found};
-use crate::store::Identity;
+use crate::store::{CLEAN_FILE, Identity, takeover};
 use crate::sys::fs::Disk;
 use crate::{Node, Stopped, preflight};
 use clap::Args;
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 Example:
   klamm prepare-for-kafka /etc/kafka/server.properties
 
-Replays the journal, and writes the transaction indexes and producer snapshots that Kafka needs. No other node has to run. See docs/MIGRATION.md.")]
+Replays the journal, and writes the transaction indexes and producer snapshots that Kafka needs. Kafka does not start without it. No other node has to run. See docs/MIGRATION.md.")]
 pub(super) struct Prepare {
     /// Set a property, overriding the file
     #[arg(short = 'o', value_name = "KEY=VALUE")]
@@ -65,8 +65,13 @@ async fn recover(config: &Config) -> Result<(), String> {
     if let Stopped::Failed(why) = node.stopped().await {
         return Err(why);
     }
-    let unclean = config.log_dirs.iter().find(|dir| !dir.join(crate::store::CLEAN_FILE).exists());
-    unclean.map_or(Ok(()), |dir| Err(format!("{} could not be recovered; check its disk, and run `klamm repair`", dir.display())))
+    if let Some(dir) = config.log_dirs.iter().find(|dir| !dir.join(CLEAN_FILE).exists()) {
+        return Err(format!("{} could not be recovered; check its disk, and run `klamm repair`", dir.display()));
+    }
+    for dir in &config.log_dirs {
+        takeover::let_kafka_in(Disk::as_is(dir)).await.map_err(|error| format!("cannot prepare {}: {error}", dir.display()))?;
+    }
+    Ok(())
 }
 
 fn check_moves(dir: &Path) -> Result<(), String> {

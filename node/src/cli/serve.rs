@@ -122,6 +122,7 @@ impl Serve {
         }
         let pages = Pages::open(config, &disks).await?;
         let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).exists());
+        let guard = takeover::keep_kafka_out(disks.iter().map(|(_, disk)| disk.clone()).collect());
         let mut starting = std::pin::pin!(Node::start_with(config, security, world(cluster.clone(), disks, 1)));
         let started = tokio::select! {
             biased;
@@ -139,6 +140,7 @@ impl Serve {
                 _ = signals.next() => return Err(SCANS_AGAIN.to_owned()),
             },
         };
+        tokio::spawn(guard);
         if asked {
             node.stop();
         }

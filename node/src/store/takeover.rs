@@ -4,6 +4,9 @@
 //! after any step.
 
 mod aborted;
+mod guard;
+
+pub use guard::{keep_kafka_out, let_kafka_in};
 
 use super::format::bounds::BOUNDS_FILE;
 use super::format::checksum;

@@ -238,12 +238,16 @@ fn a_crashed_node_is_prepared_for_kafka_offline() {
     let (site, node, address) = start("prepare");
     klamm(&site, &format!("produce t -f json --transactional-id a -b {address}"), "{\"value\":\"aborted\"}\nnonsense\n").unwrap_err();
     klamm(&site, &format!("produce t --transactional-id a -b {address}"), "committed\n").unwrap();
+    let guard = site.path("data/__cluster_metadata-0/first-run-klamm-prepare-for-kafka.swap");
+    crate::metadata_repair::until(|| guard.exists());
     assert!(klamm(&site, "prepare-for-kafka server.properties", "").is_err(), "the node is running");
     drop(node);
+    assert!(guard.exists());
     let index = site.path("data/t-0/00000000000000000000.txnindex");
     assert!(!index.exists());
     for _ in 0..2 {
         klamm(&site, "prepare-for-kafka server.properties", "").unwrap();
+        assert!(!guard.exists());
         assert_eq!(std::fs::metadata(&index).unwrap().len(), 34, "one aborted transaction");
         let mut files = std::fs::read_dir(site.path("data/t-0")).unwrap().flatten().map(|entry| entry.path());
         assert!(files.any(|path| path.extension().is_some_and(|it| it == "snapshot")), "Kafka would forget the producers");
