@@ -273,6 +273,12 @@ impl<'a> View<'a> {
         self.broker.cx.now()
     }
 
+    /// The time of the last input by which tokens are valid: this node's clock, unless other nodes overrule it.
+    #[must_use]
+    pub fn time_for_tokens(&self) -> crate::time::Timestamp {
+        self.broker.cx.time().for_tokens()
+    }
+
     /// The cluster's time at the last input: the one by which things expire, and the one with which they are stamped.
     #[doc(hidden)]
     #[must_use]

@@ -23,7 +23,7 @@ pub(super) struct Pages {
 
 impl Pages {
     /// Listens, if the configuration asks for it: before the node starts, which may take long, so that it is seen to live.
-    pub(super) async fn open(config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Option<Self>, String> {
+    pub(super) async fn open(config: &Config, disks: &[NamedDisk<Disk>], has_acls: bool) -> Result<Option<Self>, String> {
         let Some(at) = &config.http else { return Ok(None) };
         let cannot = |e| format!("cannot listen on `http.listen={at}`: {e}; use another port, or remove the key");
         let protection = Protection::of_node(config)?;
@@ -34,7 +34,7 @@ impl Pages {
             warn!("passwords reach the HTTP port unencrypted; set `http.ssl.enable=true`");
         }
         let address = format!("{}://{bound}", protection.scheme());
-        let status = Arc::new(Status::new(disks).protected_by(protection.clone()));
+        let status = Arc::new(Status::new(disks).protected_by(protection.clone()).with_stored_acls(has_acls));
         let server = tokio::spawn(http::serve_protected(listener, status.clone(), protection));
         Ok(Some(Self { status, address, server }))
     }

@@ -113,6 +113,7 @@ impl Serve {
     async fn serve(&self, config: &Config, inspection: Inspection) -> Result<(), String> {
         let mut signals = StopSignals::listen()?;
         let security = Security::load_with_metadata(config, &inspection)?;
+        let has_acls = inspection.image().has_acls();
         let from_kafka = Some(inspection).filter(Inspection::is_kafkas);
         let to_controllers = security.to_controllers().clone();
         let disks = disks_to_serve(config)?;
@@ -120,7 +121,7 @@ impl Serve {
         if let Some(inspection) = from_kafka {
             take_over(config, &disks, inspection).await?;
         }
-        let pages = Pages::open(config, &disks).await?;
+        let pages = Pages::open(config, &disks, has_acls).await?;
         let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).exists());
         let guard = takeover::keep_kafka_out(disks.iter().map(|(_, disk)| disk.clone()).collect());
         let mut starting = std::pin::pin!(Node::start_with(config, security, world(cluster.clone(), disks, 1)));

@@ -324,9 +324,9 @@ impl Driver {
             } else if let SecurityEvent::VerifyToken { conn, listener, token } = event {
                 let sasl = self.security.listeners()[usize::from(listener.0)].sasl.as_ref();
                 let validator = sasl.and_then(|sasl| sasl.validator.clone()).expect("the listener has OAUTHBEARER enabled");
-                let events = self.events.clone();
+                let (events, now) = (self.events.clone(), self.broker.view().time_for_tokens());
                 tokio::spawn(async move {
-                    let outcome = validator.verify(token).await;
+                    let outcome = validator.verify(token, now).await;
                     drop(events.send(Event::Input(Input::TokenVerified { conn, outcome })).await);
                 });
             } else if let SecurityEvent::ValidateConfigs { conn, configs } = event {

@@ -3,6 +3,8 @@
 use crate::process::{PLAIN, Process, Site};
 use crate::security::klamm;
 use rustix::process::Signal;
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
 
 const SECURED: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS\n";
 
@@ -61,4 +63,19 @@ fn a_node_without_an_authorizer_is_refused_until_the_acls_are_removed() {
     serve(&site, SECURED, |run| drop(run(&format!("acl remove {acl}")).expect("a super user")));
     serve(&site, "", |run| assert!(run("cluster health").expect("only a warning").contains("no longer sets authorizer.class.name")));
     serve(&site, "authorizer.class.name=\n", |run| assert!(run("acl list").expect_err("disabled").contains("No Authorizer")));
+}
+
+#[test]
+fn a_node_without_an_authorizer_keeps_its_http_port_closed_while_it_waits_for_the_controller() {
+    let site = formatted("lost-authorizer-http");
+    serve(&site, SECURED, |run| drop(run("acl add --allow ann --operation read --topic t").expect("a super user")));
+    let controller = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let silent = controller.local_addr().expect("it is bound");
+    let lines = "http.listen=127.0.0.1:0\nprocess.roles=broker\ncontroller.listener.names=CONTROLLER\n";
+    let mut node = start(&site, &format!("{lines}controller.quorum.bootstrap.servers={silent}\n"));
+    let http = node.line_after(", http://").split(' ').next().expect("an address").to_owned();
+    let (mut stream, mut response) = (TcpStream::connect(http).expect("it listens"), String::new());
+    stream.write_all(b"GET /v3/config HTTP/1.0\r\n\r\n").expect("connected");
+    stream.read_to_string(&mut response).expect("a response");
+    assert!(response.contains("503") && response.contains("has not loaded the ACLs"), "{response}");
 }

@@ -405,7 +405,7 @@ fn is_between_nodes(request: &Request) -> bool {
 
 /// A session ends with its token, if not earlier. Zero would tell the client that it never ends.
 fn lifetime(cx: &Context, session_max: Option<Duration>, token_expires: Option<Timestamp>) -> Option<Duration> {
-    let of_token = token_expires.map(|expires| ms(expires.0.saturating_sub(cx.own_clock().wall.0).max(1)));
+    let of_token = token_expires.map(|expires| ms(expires.0.saturating_sub(cx.time().for_tokens().0).max(1)));
     session_max.into_iter().chain(of_token).min()
 }
 

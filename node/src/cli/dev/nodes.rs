@@ -111,7 +111,7 @@ impl<'a> Nodes<'a> {
     async fn launch(&self, at: usize) -> Result<Started, String> {
         let config = &self.configs[at];
         let disks = disks(config)?;
-        let pages = Pages::open(config, &disks).await?;
+        let pages = Pages::open(config, &disks, false).await?;
         let world = world(self.cluster.to_owned(), disks, self.configs.len());
         let disks = world.disks.clone();
         let node = Node::start(config, world).await.map_err(|why| format!("node {}: {why}", config.node))?;

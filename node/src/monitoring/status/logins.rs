@@ -9,11 +9,14 @@ use klamm_core::security::acl::Acls;
 use klamm_core::security::sasl::Mechanism;
 use klamm_core::security::scram::{Credential, Scram};
 use klamm_core::security::{Authorizer, Identity, Secret};
+use klamm_core::time::Timestamp;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 
 #[derive(Debug, Default)]
 pub(super) struct Logins {
+    /// The node's own metadata had ACLs at startup.
+    had_acls: bool,
     /// The ACLs at a metadata offset. Requests share them, since each copy holds up the broker.
     acls: Mutex<Option<(Offset, Arc<Acls>)>>,
     /// Held while a password is hashed, so that guessing takes at most one core.
@@ -24,30 +27,34 @@ pub(super) struct Logins {
 pub(super) enum Policy {
     Open,
     NotLoaded,
-    Acls { authorizer: Authorizer, acls: Arc<Acls>, credentials: Vec<Credential> },
+    Acls { authorizer: Authorizer, acls: Arc<Acls>, credentials: Vec<Credential>, now: Timestamp },
 }
 
 impl Logins {
+    pub(super) fn new(had_acls: bool) -> Self {
+        Self { had_acls, ..Self::default() }
+    }
+
     /// Runs on the broker's thread. `user` is the name in the request's login.
     pub(super) fn policy(&self, view: View<'_>, user: Option<&str>) -> Policy {
+        if (view.authorizer().is_enabled() || self.had_acls) && !view.is_caught_up() {
+            return Policy::NotLoaded;
+        }
         if !view.authorizer().is_enabled() {
             return Policy::Open;
-        }
-        if !view.is_caught_up() {
-            return Policy::NotLoaded;
         }
         let (security, mut cached) = (view.image().security(), self.acls.lock().expect("nobody panics while holding it"));
         cached.take_if(|(offset, _)| *offset != view.applied());
         let (_, acls) = cached.get_or_insert_with(|| (view.applied(), Arc::new(security.acls().clone())));
         let credentials = Scram::ALL.into_iter().filter_map(|scram| security.credential(user?, scram)).cloned().collect();
-        Policy::Acls { authorizer: view.authorizer().clone(), acls: Arc::clone(acls), credentials }
+        Policy::Acls { authorizer: view.authorizer().clone(), acls: Arc::clone(acls), credentials, now: view.time_for_tokens() }
     }
 
     pub(super) async fn admit(&self, sender: &Sender, policy: Policy, security: &Security, is_broker: bool) -> Admission {
-        let (authorizer, acls, mut credentials) = match policy {
+        let (authorizer, acls, mut credentials, now) = match policy {
             Policy::Open => return Admission::Anonymous(Access::Unrestricted),
             Policy::NotLoaded => return Admission::Anonymous(Access::Unknown("the node has not loaded the ACLs yet")),
-            Policy::Acls { authorizer, acls, credentials } => (authorizer, acls, credentials),
+            Policy::Acls { authorizer, acls, credentials, now } => (authorizer, acls, credentials, now),
         };
         let listeners = || security.listeners().iter().filter_map(|listener| listener.sasl.as_ref());
         let user = match &sender.login {
@@ -59,7 +66,7 @@ impl Logins {
                 let is_plain = !password.expose().is_empty() && listeners().any(|sasl| sasl.core.has_plain_user(user, password));
                 (is_plain || self.has_password(credentials, password).await).then(|| user.clone())
             }
-            Some(Login::Token(token)) => subject(security, token).await,
+            Some(Login::Token(token)) => subject(security, token, now).await,
             Some(Login::Malformed) => None,
         };
         let Some(user) = user else { return Admission::WrongLogin };
@@ -77,10 +84,10 @@ impl Logins {
 }
 
 /// The user of a token that one of the listeners accepts.
-async fn subject(security: &Security, token: &Secret) -> Option<String> {
+async fn subject(security: &Security, token: &Secret, now: Timestamp) -> Option<String> {
     for listener in security.listeners() {
         if let Some(validator) = listener.sasl.as_ref().and_then(|sasl| sasl.validator.clone())
-            && let Ok(verified) = validator.verify(token.clone()).await
+            && let Ok(verified) = validator.verify(token.clone(), now).await
         {
             return Some(verified.subject).filter(|subject| !subject.is_empty());
         }

@@ -97,6 +97,12 @@ impl Status {
         Self { protection, ..self }
     }
 
+    /// If the node's metadata has ACLs, nothing protected is shown until it is current, even without an authorizer.
+    #[must_use]
+    pub fn with_stored_acls(self, has_acls: bool) -> Self {
+        Self { logins: Arc::new(Logins::new(has_acls)), ..self }
+    }
+
     /// The node runs. If it is a broker, `broker` is its inter-broker listener.
     pub fn started(&self, viewer: Viewer, broker: Option<Address>) {
         let lag = broker.map(|address| {

@@ -3,6 +3,7 @@
 use crate::config::scope::Scope;
 use klamm_core::security::Secret;
 use klamm_core::security::sasl::Verified;
+use klamm_core::time::Timestamp;
 
 const UNAVAILABLE: &str = "this build of klamm has no OAUTHBEARER";
 
@@ -14,7 +15,7 @@ impl Validator {
         Err(UNAVAILABLE.to_owned())
     }
 
-    pub(crate) async fn verify(self, _: Secret) -> Result<Verified, String> {
+    pub(crate) async fn verify(self, _: Secret, _: Timestamp) -> Result<Verified, String> {
         Err(UNAVAILABLE.to_owned())
     }
 }

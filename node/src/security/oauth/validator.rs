@@ -8,9 +8,9 @@ use super::token::Token;
 use crate::config::jaas::Options;
 use crate::config::scope::Scope;
 use crate::sys::background;
-use crate::sys::clock::Clock;
 use klamm_core::security::Secret;
 use klamm_core::security::sasl::Verified;
+use klamm_core::time::Timestamp;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -56,13 +56,15 @@ impl Validator {
     }
 
     /// Verifies a token on another thread. An error is the reason for the audit log, and never quotes the token.
-    pub(crate) async fn verify(self, token: Secret) -> Result<Verified, String> {
-        background::spawn(async move { self.0.verify(token.expose()).await }).await.map_err(|_| "the verification failed unexpectedly")?
+    pub(crate) async fn verify(self, token: Secret, now: Timestamp) -> Result<Verified, String> {
+        background::spawn(async move { self.0.verify(token.expose(), now).await })
+            .await
+            .map_err(|_| "the verification failed unexpectedly")?
     }
 }
 
 impl Shared {
-    async fn verify(&self, token: &[u8]) -> Result<Verified, String> {
+    async fn verify(&self, token: &[u8], now: Timestamp) -> Result<Verified, String> {
         let Token { header, claims, signed, signature } = Token::parse(token)?;
         let algorithm = Algorithm::named(&header.alg).ok_or(NO_KEY)?;
         let mut keys = self.keys();
@@ -73,7 +75,7 @@ impl Shared {
             keys = self.keys();
         }
         algorithm.verify(keys.select(&header, algorithm).ok_or(NO_KEY)?, signed.as_bytes(), &signature)?;
-        self.expected.check(&claims, Clock::new().now().wall)
+        self.expected.check(&claims, now)
     }
 
     fn keys(&self) -> Arc<KeySet> {
