@@ -7,14 +7,23 @@ use super::facts::{Facts, Leadership, node_of, ns};
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::show;
 use crate::world::health::Outage;
+use klamm_core::collections::SortedMap;
 use klamm_core::controller::Image;
+use klamm_core::controller::directory::UNASSIGNED;
 use klamm_core::controller::image::Partition;
 use klamm_core::id::BrokerId;
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::PartitionId;
+use std::time::Duration;
 
-#[derive(Debug)]
-pub(super) struct Causes;
+const TWO_LONG_POLLS: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Causes {
+    /// When each replica of a new partition got its directory, if the nodes may pass for Kafka. It fetches only once it has learned that, and
+    /// Kafka 3.9 holds a commit back for one long poll. With the long poll of the leader, that is the shortest lag time.
+    assigned: SortedMap<(PartitionId, BrokerId), u64>,
+}
 
 impl Rule for Causes {
     fn on_election(&mut self, facts: Facts<'_>, previous: Leadership) -> Verdict {
@@ -33,8 +42,16 @@ impl Rule for Causes {
         }
         for topic in facts.image.changed_topics(before) {
             for (index, after) in &topic.partitions {
-                let Some(former) = before.partition(PartitionId { topic: topic.id, index: *index }) else { continue };
-                explain(facts, former, after).map_err(|what| format!("{}-{index}: {what} {}", topic.name, show::partition(after)))?;
+                let id = PartitionId { topic: topic.id, index: *index };
+                let Some(former) = before.partition(id) else { continue };
+                let is_assigned =
+                    |member: &&BrokerId| former.directory(**member) == Some(UNASSIGNED) && after.directory(**member) != Some(UNASSIGNED);
+                let assigned = former.isr.iter().filter(is_assigned).filter(|_| facts.plan.has_kafka_dialect());
+                self.assigned.extend(assigned.map(|member| ((id, *member), facts.now)));
+                let since = facts.ago(TWO_LONG_POLLS + facts.bounds.slack);
+                let is_starting = |member| self.assigned.get(&(id, member)).is_some_and(|at| *at >= since);
+                explain(facts, former, after, is_starting)
+                    .map_err(|what| format!("{}-{index}: {what} {}", topic.name, show::partition(after)))?;
             }
         }
         Ok(())
@@ -51,7 +68,7 @@ fn may_be_fenced(facts: Facts<'_>, broker: BrokerId) -> bool {
     facts.health.is_affected([node_of(broker)], since) || (facts.is_controller_affected(since) && !is_failover)
 }
 
-fn explain(facts: Facts<'_>, before: &Partition, after: &Partition) -> Verdict {
+fn explain(facts: Facts<'_>, before: &Partition, after: &Partition, is_starting: impl Fn(BrokerId) -> bool) -> Verdict {
     let is_reassigned = before.replicas != after.replicas || before.is_moving();
     let Some(leader) = before.leader.filter(|leader| !is_reassigned && !may_be_fenced(facts, *leader)) else { return Ok(()) };
     if after.leader != before.leader && after.leader.as_ref() != after.replicas.first() {
@@ -63,7 +80,7 @@ fn explain(facts: Facts<'_>, before: &Partition, after: &Partition) -> Verdict {
     let may_lag = |member: BrokerId| {
         let is_cut = facts.health.outage().is_some_and(|(_, outage): (_, Outage)| outage.separates(node_of(leader), node_of(member)));
         let is_affected = facts.health.is_affected([leader, member].map(node_of), since) || facts.is_controller_affected(since);
-        is_cut || is_affected || is_overloaded || facts.directories_changed >= since
+        is_cut || is_affected || is_overloaded || is_starting(member) || facts.directories_changed >= since
     };
     match before.isr.iter().find(|member| !after.isr.contains(member) && !may_be_fenced(facts, **member) && !may_lag(**member)) {
         Some(member) => Err(format!("broker {member} left the ISR, although it and its leader were healthy")),

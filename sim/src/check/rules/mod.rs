@@ -31,7 +31,7 @@ const TICK: u64 = 100_000_000;
 
 fn all() -> Vec<(&'static str, Box<dyn Rule>)> {
     vec![
-        ("causes", Box::new(causes::Causes)),
+        ("causes", Box::new(causes::Causes::default())),
         ("clean-restart", Box::<clean_restart::CleanRestart>::default()),
         ("placement", Box::<placement::Placement>::default()),
         ("progress", Box::<progress::Progress>::default()),
