@@ -110,8 +110,9 @@ impl LogEnds {
     /// Whether two members of the ELR have reported, or one has and the logs of all others are offline.
     fn can_verify_elr(&self, image: &Image, id: PartitionId, state: &Partition) -> bool {
         let readable = self.candidates(image, id).filter(|end| state.elr.contains(&end.broker)).count();
-        let reported = state.elr.iter().filter(|member| self.0.get(&(id, **member)).is_some_and(|end| end.is_current(image))).count();
-        state.isr.is_empty() && (readable >= 2 || (readable == 1 && reported == state.elr.len()))
+        let is_offline = |end: &LogEnd| end.is_current(image) && end.offset == Offset::UNKNOWN;
+        let offline = state.elr.iter().filter(|member| self.0.get(&(id, **member)).is_some_and(is_offline)).count();
+        state.isr.is_empty() && (readable >= 2 || (readable == 1 && offline + 1 == state.elr.len()))
     }
 
     /// Whether no replica is eligible, and the reports suffice to choose one.

@@ -89,7 +89,8 @@ impl Partition {
     #[must_use]
     pub fn can_spare(&self, broker: BrokerId, brokers: &BTreeMap<BrokerId, Registration>) -> bool {
         let others = || self.isr.iter().chain(&self.elr).filter(|member| **member != broker && self.can_lead(**member, brokers));
-        others().any(|member| !self.needs_comparison(*member)) || others().count() >= 2
+        let awaits_peer = |member: &BrokerId| self.unverified.contains(member) && self.elr.iter().any(|it| it != member && *it != broker);
+        !others().all(awaits_peer) || others().count() >= 2
     }
 
     /// Whether the replica on `broker` holds all that is committed, and can lead at once.

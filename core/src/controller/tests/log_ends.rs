@@ -7,17 +7,21 @@ use crate::controller::{LogDefect, LogEnd, LogEnds, directory};
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::partition::PartitionId;
 use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData};
-use crate::wire::api::broker_registration::Feature;
+use crate::wire::api::broker_registration::{BrokerRegistrationRequest, Feature};
 use crate::wire::api::elect_leaders::ElectLeadersRequest;
 use crate::wire::api::unregister_broker::UnregisterBrokerRequest;
 use std::collections::BTreeMap;
 
-fn start_uncleanly(c: &mut Cluster, id: i32, life: u8) {
-    let mut request = Cluster::registration(id, life, -1);
+fn registration(id: i32, life: u8, previous: i64) -> BrokerRegistrationRequest {
+    let mut request = Cluster::registration(id, life, previous);
     for (name, min_supported_version, max_supported_version) in [ISR_CONFIRMATION, LOG_END_REPORTS] {
         request.features.push(Feature { name: name.to_owned(), min_supported_version, max_supported_version });
     }
-    c.register(&request);
+    request
+}
+
+fn start_uncleanly(c: &mut Cluster, id: i32, life: u8) {
+    c.register(&registration(id, life, -1));
     c.beat(id);
 }
 
@@ -193,4 +197,22 @@ fn a_corrupt_replica_is_not_given_up_for_one_whose_log_cannot_be_compared_yet() 
     assert!(state.can_spare(BrokerId(2), &brokers));
     brokers.remove(&BrokerId(1));
     assert!(!state.can_spare(BrokerId(2), &brokers));
+}
+
+#[test]
+fn a_crashed_replica_is_not_elected_because_the_longer_log_is_down_again() {
+    let (mut c, mut ends) = (Cluster::empty(), LogEnds::default());
+    (1..=2).for_each(|id| start_uncleanly(&mut c, id, 1));
+    let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
+    [2, 1].into_iter().for_each(|id| c.fence(id));
+    for id in 1..=2 {
+        let request = BrokerRegistrationRequest { klamm_has_crashed: true, ..registration(id, 2, c.broker(id).epoch) };
+        c.register(&request);
+        c.beat(id);
+    }
+    assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 9)]), [None]);
+    c.fence(1);
+    assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 5)]), [None]);
+    c.beat(1);
+    assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 5)]), [Some(1)]);
 }
