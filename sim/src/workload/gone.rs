@@ -1,5 +1,6 @@
 //! Which records may be gone by right: those that an operator deleted, and those that retention may have deleted. All others must be there.
 
+use klamm_core::broker::CLOCK_TOLERANCE_MS;
 use klamm_core::collections::SortedMap;
 use klamm_core::time::Timestamp;
 use klamm_jepsen::history::Key;
@@ -57,7 +58,10 @@ impl Gone {
     pub fn may(&self, key: Key, offset: i64, time: Option<i64>) -> bool {
         let by_retention = match self.retention {
             None => false,
-            Some(Retention::Ms(keep)) => time.is_none_or(|time| self.wall.0 + self.skew_ms - time >= keep),
+            Some(Retention::Ms(keep)) => {
+                // A stamp of a clock that was ahead does not tell the record's age. The oracle knows when it was appended.
+                time.is_none_or(|time| self.wall.0 + self.skew_ms - time >= keep || time > self.wall.0 + CLOCK_TOLERANCE_MS)
+            }
             Some(Retention::Bytes(keep)) => self.sent.get(&key).is_some_and(|sent| *sent >= keep),
         };
         by_retention || self.asked.get(&key).is_some_and(|asked| offset < *asked)
