@@ -1,6 +1,7 @@
 //! The faults that were injected into a node, and what they excuse.
 
 use crate::world::disk::{Bites, Disk};
+use klamm_core::config::quorum::METADATA_FOLDER;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
@@ -45,13 +46,17 @@ impl Ledger {
     /// # Errors
     /// It had no reason.
     pub(crate) fn halted(&mut self, why: &str, bites: Bites) -> Result<bool, String> {
+        let was_applied = |fault| self.counts.get(fault).is_some_and(|(_, applied)| *applied > 0);
         // A node with a corrupt log does not mark its shutdown as clean, and says so.
-        if why.contains("the log is corrupt") && (bites.rotten > 0 || self.counts.get("spoil").is_some_and(|(_, applied)| *applied > 0)) {
+        if why.contains("the log is corrupt") && (bites.rotten > 0 || was_applied("spoil")) {
             return Ok(false);
         }
-        if why.contains(klamm_core::security::MISSING_AUTHORIZER)
-            && self.counts.get("misconfigure").is_some_and(|(_, applied)| *applied > 0)
+        // A voter that can read neither its metadata log nor its bound does not know what it has promised. A later start reads the log.
+        if why.contains(METADATA_FOLDER) && why.contains("is corrupt at offset") && was_applied("spoil") && was_applied("misdirected-read")
         {
+            return Ok(false);
+        }
+        if why.contains(klamm_core::security::MISSING_AUTHORIZER) && was_applied("misconfigure") {
             return Ok(false);
         }
         // A halt is heard of when the last answers have left, which may be after room was made.
