@@ -328,8 +328,8 @@ impl<'a> Loader<'a> {
         let mut walk = self.open_active(inventory, *active, *bytes).await?;
         if let Some(stop) = &walk.stopped {
             // If the first batch does not fit, the file's name may be wrong, and with it `walk.next`.
-            if walk.next < self.synced() || stop.unreadable || walk.segment.bytes == 0 || matches!(self.how, How::Truncated) {
-                return Err(damaged(walk.next, &stop.why));
+            if stop.verified < self.synced() || stop.unreadable || walk.segment.bytes == 0 || matches!(self.how, How::Truncated) {
+                return Err(damaged(stop.verified, &stop.why));
             }
             if mutant!(TornTailKept) {
                 walk.segment.bytes = *bytes;
@@ -371,10 +371,10 @@ impl<'a> Loader<'a> {
             self.unsynced.push(cursor.window().file().clone());
             next = walk.next;
             if let Some(stop) = &walk.stopped
-                && (next < synced || stop.unreadable || mutant!(TornTakenForCorruption))
+                && (stop.verified < synced || stop.unreadable || mutant!(TornTakenForCorruption))
             {
                 probe!("recovery found damage below the recovery point");
-                return Err(damaged(next, &stop.why));
+                return Err(damaged(stop.verified, &stop.why));
             }
             // A crash may take a sealed segment's end at the border of a batch.
             let following = scanned.get(at + 1).map_or(next, |(following, _)| *following);

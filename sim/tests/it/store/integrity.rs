@@ -408,6 +408,23 @@ fn after_a_crash_a_read_finds_the_corruption_that_recovery_has_skipped() {
 }
 
 #[test]
+fn a_misdirected_read_that_begins_at_a_batch_does_not_truncate_a_compacted_log() {
+    let sized = |at: i64| (1..128).map(|bytes| contract::batch(at, 1, 1, 1000 + at, bytes)).find(|batch| batch.header().bytes == 128);
+    for reads in 1..6 {
+        let mut node = Node::empty();
+        node.save(EPOCHS, "0\n1\n1 0\n");
+        node.save(COMPACTION, "0\n0 0\n");
+        node.run(StoreOp::Append { log: LOG, at: Offset(0), batches: (0..8).map(|at| sized(at).expect("a size fits")).collect() });
+        node.run(StoreOp::Sync { log: LOG });
+        node.stop(Stop::Kill);
+        let before = node.disk.content(&path(0, "log"));
+        node.disk.misdirect(&path(0, "log"), reads);
+        node.start().iter().for_each(|log| assert_eq!(log.segments[0].bytes, 1024, "{reads} reads"));
+        assert_eq!(node.disk.content(&path(0, "log")), before, "{reads} reads");
+    }
+}
+
+#[test]
 fn the_rest_of_an_indexed_batch_whose_length_is_too_small_is_no_torn_write() {
     let mut node = Node::empty();
     node.save(EPOCHS, "0\n1\n1 0\n");
