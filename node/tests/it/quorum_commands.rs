@@ -76,13 +76,14 @@ fn commands_name_the_nodes_that_are_down_and_keep_a_majority_of_the_voters() {
     }
     let mut nodes = [sites[0].serve(), sites[1].serve()];
     let mut third = sites[2].serve();
-    third.line_after("this broker is unfenced");
-    third.signal(Signal::TERM);
-    third.wait();
+    // A voter whose log is still empty cannot elect a leader without the third.
     let [address, frozen] = nodes.each_mut().map(|node| {
         node.line_after("this broker is unfenced");
         node.address()
     });
+    third.line_after("this broker is unfenced");
+    third.signal(Signal::TERM);
+    third.wait();
     let run = |line: &str| klamm(&sites[0], &format!("cluster {line} -b {address}"), "");
 
     while !run("describe --json").unwrap_or_else(|printed| printed).contains("\"behind\"") {
