@@ -581,6 +581,12 @@ mutants! {
     RemoteChecksumIgnored = "remote-checksum-ignored",
     /// The check for orphans deletes segments whose commit is still to come.
     OrphanCheckTakesUploads = "orphan-check-takes-uploads",
+    /// A broker uses a bucket that does not have the cluster's generation.
+    BucketNotIdentified = "bucket-not-identified",
+    /// A broker writes a bucket in which another cluster has written a newer generation.
+    ForeignWriterIgnored = "foreign-writer-ignored",
+    /// Local records are deleted although their segment has not been read back from the bucket.
+    UploadNotReadBack = "upload-not-read-back",
     /// Segments that no manifest lists are never deleted.
     OrphansStay = "orphans-stay",
     /// The objects of a deleted topic stay in the bucket.

@@ -132,7 +132,7 @@ impl Broker {
                     return;
                 }
                 self.groups.on_metadata_changed(&changes);
-                self.tiering.on_metadata_changed(&changes);
+                self.tiering.on_metadata_changed(cx, metadata.image(), &changes);
                 self.lifecycle.note_handover_requests(cx, metadata.image(), &changes);
                 self.lifecycle.on_metadata_changed(cx, metadata, replicas);
                 api.delete_records.wake();
@@ -174,7 +174,7 @@ impl Broker {
             }
             LifecycleEvent::Serving => {
                 self.maintenance.start(cx, metadata.image());
-                self.tiering.start(cx);
+                self.tiering.start(cx, metadata.image());
                 metadata.start_retention(cx);
                 self.api.connections.on_phase_changed(cx);
             }

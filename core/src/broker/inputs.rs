@@ -121,7 +121,7 @@ impl Broker {
         consider(TimerOwner::ShareState, self.share_state.deadline());
         consider(TimerOwner::Persister, self.persister.deadline());
         consider(TimerOwner::ShareFetches, self.api.share.deadline());
-        consider(TimerOwner::Tiering, self.tiering.deadline());
+        consider(TimerOwner::Tiering, self.tiering.deadline(&self.cx));
         next
     }
 
@@ -151,7 +151,7 @@ impl Broker {
             TimerOwner::ShareState => self.share_state.on_timer(cx, metadata.image(), replicas),
             TimerOwner::Persister => self.persister.on_timer(cx, metadata.image()),
             TimerOwner::ShareFetches => self.api.share.on_timer(&mut Components { cx, metadata, replicas, persister: &mut self.persister }),
-            TimerOwner::Tiering => self.tiering.on_timer(cx, replicas),
+            TimerOwner::Tiering => self.tiering.on_timer(cx, metadata.image(), replicas),
             TimerOwner::DirHealth => {
                 self.dir_health.on_timer(cx, metadata, replicas, self.fetchers.unreachable());
                 self.fetchers.probe_failing_brokers(cx, metadata.image());
@@ -272,7 +272,11 @@ impl Broker {
         if self.replicas.awaits_remote(ticket) {
             self.replicas.on_remote(&mut self.cx, ticket, outcome);
         } else if self.cx.phase() != Phase::Stopping {
+            let written = self.cx.written_generation();
             self.tiering.on_remote(&mut self.cx, self.metadata.image(), &mut self.replicas, ticket, outcome);
+            if self.cx.written_generation() != written {
+                self.lifecycle.heartbeat_now(&self.cx);
+            }
         }
     }
 

@@ -1114,7 +1114,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Long,
         default: Some("30000"),
         valid: Valid::AtLeast(1),
-        doc: "How often retention is applied to tiered topics, and the bucket is checked for deleted topics.",
+        doc: "How often retention is applied to tiered topics, and the bucket is checked for deleted topics. The bucket is identified as often, but every 1 to 10 s.",
     },
     Key {
         name: "remote.log.manager.task.retry.backoff.max.ms",

@@ -18,6 +18,11 @@ pub const ORIGIN: &str = "klamm.remote.origin";
 /// The value of [`ORIGIN`] in a request that restores a topic which is not tiered. It is not stored.
 pub const RESTORED_UNTIERED: &str = "restored";
 
+/// A hidden cluster default: the generations that the bucket has. An operator may set it to [`TAKE_OVER`].
+pub const GENERATIONS: &str = "klamm.remote.generations";
+/// The value of [`GENERATIONS`] in a request that takes the bucket over. It is not stored.
+pub const TAKE_OVER: &str = "take-over";
+
 /// The prefix of a hidden cluster default for each closed series. Its value is the last number issued in that series.
 const CLOSED: &str = "klamm.remote.closed.";
 
@@ -28,7 +33,7 @@ pub(crate) const DISABLED: &str =
 /// Whether only the controller sets this config. `DescribeConfigs` shows it only to a request that names it.
 #[must_use]
 pub fn is_hidden(name: &str) -> bool {
-    name == ID || name == ORIGIN || name.starts_with(CLOSED) || name == super::quorum::SKIPPED_OFFSETS
+    [ID, ORIGIN, GENERATIONS].contains(&name) || name.starts_with(CLOSED) || name == super::quorum::SKIPPED_OFFSETS
 }
 
 /// Identifies a bucket without revealing its URL.
@@ -252,6 +257,11 @@ impl RemoteConfig {
             backoff: time("remote.log.manager.task.retry.backoff.ms"),
             backoff_max: time("remote.log.manager.task.retry.backoff.max.ms"),
         }
+    }
+
+    /// The most bytes that uploads may have in transit.
+    pub(crate) fn window_max(&self) -> u64 {
+        self.upload_buffer_bytes.max(self.segment_bytes)
     }
 
     /// At most a consumer's default `max.partition.fetch.bytes`, so that one fetch takes a whole block.

@@ -122,6 +122,9 @@ impl Planner<'_> {
     /// The records that make `after` the settings of `resource`. `earlier` are those of the request's other resources.
     fn settle(&mut self, resource: &Resource, after: &Properties, earlier: &[Record]) -> Result<Vec<Record>, Refusal> {
         let current = self.image.properties(resource);
+        if *resource == Resource::all_brokers() && after.get(remote::GENERATIONS).is_some_and(|value| value == remote::TAKE_OVER) {
+            return self.take_over_bucket();
+        }
         if let Some((name, _)) = after.iter().find(|(name, value)| remote::is_hidden(name) && current.get(*name) != Some(value)) {
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, format!("Only the controller sets {name}.")));
         }

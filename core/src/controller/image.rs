@@ -6,7 +6,7 @@ use super::index::Index;
 use super::preserved::Preserved;
 use super::record::{Entry, Record};
 use crate::collections::SortedMap;
-use crate::config::{BrokerConfig, Layers, Properties, TopicConfig};
+use crate::config::{BrokerConfig, Layers, Properties, TopicConfig, remote};
 use crate::id::{BrokerId, PartitionIndex, ProducerId, Uuid};
 use crate::mutant;
 use crate::partition::PartitionId;
@@ -481,14 +481,16 @@ impl Image {
         };
         let resource = Resource { kind, name: record.resource_name.clone() };
         let properties = self.configs.entry(resource.clone()).or_default();
-        match &record.value {
-            Some(value) => drop(properties.insert(record.name.clone(), value.clone())),
-            None => drop(properties.remove(&record.name)),
-        }
+        let before = match &record.value {
+            Some(value) => properties.insert(record.name.clone(), value.clone()),
+            None => properties.remove(&record.name),
+        };
         if properties.is_empty() {
             self.configs.remove(&resource);
         }
-        Ok(Change::Configured { resource })
+        // The counters of tiered storage are no defaults of topics, which would all have to be configured again.
+        let is_counter = kind == ResourceKind::Broker && before.is_some() && remote::is_hidden(&record.name);
+        Ok(if is_counter { Change::Other } else { Change::Configured { resource } })
     }
 
     fn give_producer_ids(&mut self, next: ProducerId) -> Result<Change, Contradiction> {

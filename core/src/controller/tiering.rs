@@ -5,10 +5,11 @@ use super::image::{Image, Resource, ResourceKind};
 use super::name;
 use super::plan::{Planner, Refusal};
 use super::record::Record;
-use crate::config::remote::{self, ID, ORIGIN, Origin, Owner, RemoteTopicId};
+use crate::config::remote::{self, GENERATIONS, ID, ORIGIN, Origin, Owner, RemoteTopicId};
 use crate::config::{Layers, Properties, topic};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
+use crate::remote::generation::Generations;
 use crate::wire::records::metadata::{ConfigRecord, PartitionChangeRecord};
 use rand::Rng as _;
 
@@ -28,7 +29,15 @@ fn record(resource: Resource, name: &str, value: Option<String>) -> Record {
     Record::Config(ConfigRecord { resource_type: resource.kind.wire(), resource_name: resource.name, name: name.to_owned(), value })
 }
 
+fn generations_record(generations: &Generations) -> Record {
+    record(Resource::all_brokers(), GENERATIONS, Some(generations.to_string()))
+}
+
 impl Image {
+    pub(crate) fn generations(&self) -> Generations {
+        self.properties(&Resource::all_brokers()).get(GENERATIONS).and_then(|text| Generations::parse(text)).unwrap_or_default()
+    }
+
     /// The folder of a topic in the bucket, if it is tiered.
     #[must_use]
     pub fn remote_id(&self, topic: &str) -> Option<RemoteTopicId> {
@@ -123,13 +132,15 @@ impl Planner<'_> {
     pub(super) fn tiering_records(&mut self, topic: &str, after: &Properties, origin: Origin, earlier: &[Record]) -> Vec<Record> {
         match (self.image.remote_id(topic).is_some(), remote::is_enabled(after, self.image.layers(self.config))) {
             (false, true) => {
-                let id = self.next_remote_id(earlier).to_string();
+                let id = self.next_remote_id(earlier);
+                let first = (id.number == 1).then(|| generations_record(&Generations::first(self.new_token(), true)));
                 // The counter comes last: a number that it has reached must never seem unused.
-                vec![
+                let issued = [
                     record(Resource::topic(topic), ORIGIN, Some(origin.to_string())),
-                    record(Resource::topic(topic), ID, Some(id.clone())),
-                    record(Resource::all_brokers(), ID, Some(id)),
-                ]
+                    record(Resource::topic(topic), ID, Some(id.to_string())),
+                    record(Resource::all_brokers(), ID, Some(id.to_string())),
+                ];
+                first.into_iter().chain(issued).collect()
             }
             (true, false) => [ID, ORIGIN].map(|name| record(Resource::topic(topic), name, None)).into(),
             (false, false) | (true, true) => Vec::new(),
@@ -144,6 +155,28 @@ impl Planner<'_> {
         let leaders = topic.partitions.iter().filter_map(|(index, partition)| Some((*index, partition.leader?)));
         let bump = |(partition_id, leader)| PartitionChangeRecord { partition_id, topic_id: topic.id, leader, ..Default::default() };
         leaders.map(bump).map(Record::PartitionChange).collect()
+    }
+
+    /// Announces the next generation if a heartbeat has the token of the current one, or if an earlier release has left none (docs/adr/0033).
+    pub(crate) fn advance_generation(&mut self, written_token: u64) -> Option<Record> {
+        let current = self.image.last_remote_id().map(|_| self.image.generations())?;
+        if current.next.number == 0 {
+            return Some(generations_record(&Generations::first(self.new_token(), false)));
+        }
+        (written_token == current.next.token).then(|| generations_record(&current.advanced(self.new_token())))
+    }
+
+    /// Lets the brokers claim the bucket that they reach, whatever it holds.
+    pub(super) fn take_over_bucket(&mut self) -> Result<Vec<Record>, Refusal> {
+        if self.image.last_remote_id().is_none() {
+            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, "No topic of this cluster has been tiered.".to_owned()));
+        }
+        Ok(vec![generations_record(&self.image.generations().taken_over(self.new_token()))])
+    }
+
+    /// A heartbeat without a token has 0.
+    fn new_token(&mut self) -> u64 {
+        self.rng.random::<u64>().max(1)
     }
 
     fn next_remote_id(&mut self, earlier: &[Record]) -> RemoteTopicId {

@@ -8,9 +8,12 @@ use crate::id::{LeaderEpoch, Offset};
 use crate::time::Timestamp;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use std::collections::VecDeque;
+use std::ops::Range;
 
 const MAGIC: &[u8; 4] = b"KLM1";
 const PROVISIONAL_MAGIC: &[u8; 4] = b"KLP1";
+/// It is followed by the lineage.
+const TAKEN_OVER_MAGIC: &[u8; 4] = b"KLT1";
 const HEADER_BYTES: usize = 8 + 8 + 4 + 4 + 8 + 8 + 8 + 4;
 const ENTRY_BYTES: usize = 8 + 8 + 8 + 4 + 4 + 4 + 8 + 4 + 4;
 /// A manifest with at most this many segments is never the base of another.
@@ -80,6 +83,8 @@ struct Header {
     base: Option<Base>,
     /// A replica may have deleted records beyond `end` before it learned that the topic is tiered.
     is_provisional: bool,
+    /// The takeover after which it was written, or 0.
+    lineage: u64,
 }
 
 /// The next manifest, while it is being committed.
@@ -117,8 +122,17 @@ impl Manifest {
     #[must_use]
     pub fn empty(start: Offset) -> Self {
         let none = LeaderEpoch(-1);
-        let header =
-            Header { sequence: 0, term: 0, leader_epoch: none, data_epoch: none, start, end: start, base: None, is_provisional: false };
+        let header = Header {
+            sequence: 0,
+            term: 0,
+            leader_epoch: none,
+            data_epoch: none,
+            start,
+            end: start,
+            base: None,
+            is_provisional: false,
+            lineage: 0,
+        };
         Self { header, segments: VecDeque::new(), bytes: 0 }
     }
 
@@ -137,6 +151,29 @@ impl Manifest {
     /// were deleted, and a replica that had missed the deletion has uploaded some of them.
     pub(crate) fn start_with(&self, local_start: Offset) -> Offset {
         if self.header.is_provisional && self.end() < local_start { local_start } else { self.start() }
+    }
+
+    pub(crate) fn lineage(&self) -> u64 {
+        self.header.lineage
+    }
+
+    /// Takes over a manifest of another lineage, whose leader epochs mean nothing here. The next update must be a claim.
+    pub(crate) fn adopt(&mut self, lineage: u64, epoch: LeaderEpoch) {
+        let data_epoch = self.header.data_epoch.min(epoch);
+        self.header = Header { lineage, leader_epoch: epoch, data_epoch, is_provisional: false, ..self.header };
+    }
+
+    /// The ranges of offsets below `until` that no segment has, although they are not deleted.
+    pub fn gaps(&self, until: Offset) -> impl Iterator<Item = Range<Offset>> {
+        let ends = [self.start()].into_iter().chain(self.segments.iter().map(|segment| segment.end));
+        let bases = self.segments.iter().map(|segment| segment.base).chain([until]);
+        ends.zip(bases).map(move |(end, base)| end..base.min(until)).filter(|gap| !gap.is_empty())
+    }
+
+    /// Where the records from before `epoch` end, or the log start offset if they are deleted.
+    #[must_use]
+    pub fn end_before(&self, epoch: LeaderEpoch) -> Offset {
+        self.segments.iter().find(|segment| segment.first_epoch >= epoch).map_or(self.end(), |segment| segment.base)
     }
 
     /// The log start offset.
@@ -184,7 +221,8 @@ impl Manifest {
     /// The operation that creates its first copy in another folder.
     #[must_use]
     pub fn copy_to(&self, dir: PartitionDir) -> RemoteOp {
-        self.encode(Header { sequence: self.header.sequence + 1, base: None, is_provisional: false, ..self.header }, Vec::new()).put(dir)
+        self.encode(Header { sequence: self.header.sequence + 1, base: None, is_provisional: false, lineage: 0, ..self.header }, Vec::new())
+            .put(dir)
     }
 
     pub(crate) fn term(&self) -> u64 {
@@ -234,7 +272,13 @@ impl Manifest {
             base.end > header.start && self.segments_from(base.end).count() + added.len() <= SHORT.max(self.segments.len().isqrt())
         };
         header.base = header.base.filter(is_useful);
-        let mut out = BytesMut::from(&magic(header.is_provisional)[..]);
+        let mut out = BytesMut::new();
+        if header.lineage == 0 {
+            out.put_slice(if header.is_provisional { PROVISIONAL_MAGIC } else { MAGIC });
+        } else {
+            out.put_slice(TAKEN_OVER_MAGIC);
+            out.put_u64(header.lineage);
+        }
         out.put_u64(header.sequence);
         out.put_u64(header.term);
         out.put_i32(header.leader_epoch.0);
@@ -284,8 +328,10 @@ impl Manifest {
 
     /// Reads one object. If it has a base, the segments and the end of that are missing.
     fn decode(sequence: u64, content: &[u8]) -> Result<Self, String> {
-        let is_provisional = content.starts_with(PROVISIONAL_MAGIC);
-        let (mut fields, entries) = unseal(content, magic(is_provisional))?.split_at_checked(HEADER_BYTES).ok_or("it is incomplete")?;
+        let magic = [PROVISIONAL_MAGIC, TAKEN_OVER_MAGIC].into_iter().find(|magic| content.starts_with(*magic)).unwrap_or(MAGIC);
+        let mut content = unseal(content, magic)?;
+        let lineage = if magic == TAKEN_OVER_MAGIC { content.try_get_u64().map_err(|_| "it is incomplete")? } else { 0 };
+        let (mut fields, entries) = content.split_at_checked(HEADER_BYTES).ok_or("it is incomplete")?;
         let header = Header {
             sequence: fields.get_u64(),
             term: fields.get_u64(),
@@ -294,7 +340,8 @@ impl Manifest {
             start: Offset(fields.get_i64()),
             end: Offset(fields.get_i64()),
             base: Some(Base { sequence: fields.get_u64(), crc: fields.get_u32(), end: Offset::UNKNOWN }).filter(|base| base.sequence > 0),
-            is_provisional,
+            is_provisional: magic == PROVISIONAL_MAGIC,
+            lineage,
         };
         if header.sequence != sequence || !entries.len().is_multiple_of(ENTRY_BYTES) || !(Offset::ZERO..=header.end).contains(&header.start)
         {
@@ -303,10 +350,6 @@ impl Manifest {
         let segments: VecDeque<_> = entries.chunks_exact(ENTRY_BYTES).map(RemoteSegment::decode).collect();
         Ok(Self { header, bytes: segments.iter().map(|segment| u64::from(segment.bytes)).sum(), segments })
     }
-}
-
-fn magic(is_provisional: bool) -> &'static [u8; 4] {
-    if is_provisional { PROVISIONAL_MAGIC } else { MAGIC }
 }
 
 fn stored_crc(content: &[u8]) -> u32 {

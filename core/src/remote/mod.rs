@@ -1,15 +1,17 @@
 //! The bucket of tiered storage: the operations that a driver performs on it, and the names and formats of its objects (docs/adr/0024).
 
 mod documents;
+pub(crate) mod generation;
 pub mod layout;
 mod manifest;
 mod op;
 pub(crate) mod segment;
 
 pub use documents::{Catalog, CatalogTopic, GroupOffset, SharedTopic};
+pub use generation::Generation;
 pub(crate) use manifest::Update;
 pub use manifest::{LoadStep, Manifest, ManifestLoader, RemoteSegment};
-pub use op::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
+pub use op::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, check_segment, find_time};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 

@@ -1,6 +1,7 @@
-//! `klamm cluster`: describe, health, config, features, elections, moves and voters.
+//! `klamm cluster`: describe, health, config, features, elections, moves, voters and the bucket.
 
 mod brokers;
+mod bucket;
 mod elections;
 mod features;
 mod moves;
@@ -92,6 +93,8 @@ enum Action {
     Elect(elections::Elect),
     /// Show or change the feature levels
     Features(features::Features),
+    /// Make this cluster the writer of a bucket that is restored from a backup, lost, or written by a copy of the cluster
+    TakeOverBucket(bucket::TakeOver),
     /// Make a running controller a voter of the quorum; run it on that node
     AddVoter {
         /// The node's properties file
@@ -147,6 +150,7 @@ impl Cluster {
                 Action::Moves(moves) => moves.run(&mut admin).await,
                 Action::Elect(elect) => elect.run(&mut admin).await,
                 Action::Features(features) => features.run(&mut admin).await,
+                Action::TakeOverBucket(take_over) => take_over.run(&mut admin).await,
                 Action::AddVoter { file, options } => voters::add(&mut admin, &file, &options).await,
                 Action::RemoveVoter { id } => voters::remove(&mut admin, BrokerId(id)).await,
             }

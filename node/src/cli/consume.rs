@@ -344,7 +344,8 @@ impl Consume {
             }
             Event::Refused { error } => return Err(super::ask::refusal("cannot join the consumer group", error, None)),
             Event::Corrupt { part, at } => {
-                return Err(format!("{part}: the record batch at offset {at} is invalid; try again. If it stays so, see docs/RECOVERY.md"));
+                let advice = "try again. If it stays so, see `klamm cluster health` and docs/RECOVERY.md";
+                return Err(format!("{part}: the record batch at offset {at} is invalid or lost; {advice}"));
             }
             Event::NoPosition { .. }
             | Event::Assigned { .. }

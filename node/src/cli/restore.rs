@@ -52,6 +52,9 @@ pub(super) struct Restore {
     /// Show what would be restored, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Succeed even if a partition lacks records that the source has or had
+    #[arg(long)]
+    accept_incomplete: bool,
     /// How long to wait for the cluster at each step
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u32,
@@ -106,7 +109,12 @@ impl Restore {
             })?;
         }
         self.print(&plan);
-        Ok(())
+        if self.accept_incomplete || plan.shortfalls.is_empty() {
+            plan.shortfalls.iter().for_each(|shortfall| eprintln!("klamm: warning: {}", printable(shortfall)));
+            return Ok(());
+        }
+        plan.shortfalls.push("the result differs from the source, so keep the source; --accept-incomplete accepts that".to_owned());
+        Err(Error { lines: plan.shortfalls })
     }
 
     fn print(&self, plan: &Plan) {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use klamm_core::config::remote::URL;
-use klamm_core::remote::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
+use klamm_core::remote::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, check_segment, find_time};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt as _, PutMode};
 use reqwest::Url;
@@ -51,7 +51,8 @@ impl Store {
         if let RemoteOp::FindTime { batch, time, from } = op {
             return tokio::task::spawn_blocking(move || find_time(&batch, time, from)).await.expect("the search does not panic");
         }
-        let may_be_absent = matches!(op, RemoteOp::Get { .. } | RemoteOp::GetRanges { .. } | RemoteOp::Copy { .. });
+        let may_be_absent =
+            matches!(op, RemoteOp::Get { .. } | RemoteOp::GetRanges { .. } | RemoteOp::Check { .. } | RemoteOp::Copy { .. });
         let may_exist = matches!(op, RemoteOp::Put { is_exclusive: true, .. });
         self.checked(op).await.map_err(|error| {
             if may_be_absent && errors::is_missing_object(&error) {
@@ -84,6 +85,9 @@ impl Store {
             }
             RemoteOp::Get { key } => return self.objects.get(&Path::parse(key)?).await?.bytes().await.map(RemoteReply::Content),
             RemoteOp::GetRanges { key, ranges } => return self.get_ranges(Path::parse(key)?, ranges).await.map(RemoteReply::Ranges),
+            RemoteOp::Check { key, segment } => {
+                return Ok(check_segment(&segment, &self.objects.get(&Path::parse(key)?).await?.bytes().await?));
+            }
             RemoteOp::List { dir } => return self.list(Path::parse(dir)?).await.map(RemoteReply::Names),
             RemoteOp::Delete { keys } => self.delete(stream::iter(keys).map(|key| Ok(Path::parse(key)?)).boxed()).await?,
             RemoteOp::DeleteAll { dir } => self.delete_all(Path::parse(dir)?).await?,

@@ -206,6 +206,28 @@ fn a_lost_cluster_is_restored_in_two_attempts_and_then_once_more() {
 }
 
 #[test]
+fn a_restore_that_differs_from_its_source_fails_until_that_is_accepted() {
+    let bucket = Site::new("restore-again-bucket", "");
+    let [old, new, third] = ["old", "new", "third"].map(|name| Cluster::start(&format!("restore-again-{name}"), Some(&bucket), ""));
+    old.ok("topic create words -c remote.storage.enable=true");
+    old.produce("", "a\n");
+    let plan = new.await_upload("", 1, 0);
+    let from = format!(" --from {}", source_of(&plan));
+    new.ok("restore server.properties");
+    old.produce("", "b\n");
+    third.await_upload(&from, 2, 0);
+    drop(old);
+    for options in ["", " --dry-run"] {
+        new.assert_fails(&format!("restore server.properties{options}"), "ended at offset 1, but the source now ends at 2");
+    }
+    new.ok("restore server.properties --accept-incomplete");
+
+    let source = files(&bucket.path(source_of(&plan)));
+    source.keys().filter(|path| path.parent().unwrap().ends_with("manifests")).for_each(|path| std::fs::remove_file(path).unwrap());
+    third.assert_fails(&format!("restore server.properties --dry-run{from}"), "words-0: the source has no manifest");
+}
+
+#[test]
 fn problems_are_explained_before_anything_is_copied() {
     let (bucket, other) = (Site::new("restore-errors-bucket", ""), Site::new("restore-errors-other", ""));
     let (old, new) = (Cluster::start("restore-errors-old", Some(&bucket), ""), Cluster::start("restore-errors-new", Some(&bucket), ""));
@@ -259,7 +281,11 @@ impl FaultyBucket {
             }
             RemoteOp::Copy { from, to } => write(to, std::fs::read(self.root.join(from))?),
             RemoteOp::Put { key, content, .. } => write(key, content.concat()),
-            RemoteOp::GetRanges { .. } | RemoteOp::Delete { .. } | RemoteOp::DeleteAll { .. } | RemoteOp::FindTime { .. } => {
+            RemoteOp::GetRanges { .. }
+            | RemoteOp::Check { .. }
+            | RemoteOp::Delete { .. }
+            | RemoteOp::DeleteAll { .. }
+            | RemoteOp::FindTime { .. } => {
                 panic!("a restore does not need this operation")
             }
         }

@@ -1,6 +1,7 @@
 //! Tiered storage in a real process, with a folder as its bucket. `.ci/checks/tiered.py` has a real S3 server.
 
 mod mishaps;
+mod ownership;
 mod read_ahead;
 mod settings;
 

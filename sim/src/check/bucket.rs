@@ -16,10 +16,13 @@ use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::{Partition, PartitionId};
 use klamm_core::remote::layout::{self, PartitionDir, SegmentName};
-use klamm_core::remote::{Catalog, GroupOffset, LoadStep, Manifest, ManifestLoader, RemoteSegment};
+use klamm_core::remote::{Catalog, Generation, GroupOffset, LoadStep, Manifest, ManifestLoader, RemoteSegment};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::Batch;
 use std::ops::Range;
+
+/// Two that the metadata has recorded, and the next one.
+const GENERATIONS_MAX: usize = 3;
 
 /// What is known of the bucket.
 #[derive(Debug)]
@@ -35,6 +38,8 @@ pub(super) struct Tiers {
     deletions: SortedMap<(String, PartitionIndex), Offset>,
     /// When to copy the bucket for a restore, and the copy.
     copy: (Option<u64>, Option<Objects>),
+    /// When to damage a segment.
+    damaged_at: Option<u64>,
 }
 
 #[cfg(madsim)]
@@ -56,6 +61,8 @@ struct Folder {
     verified: SortedSet<SegmentName>,
     /// The checksum of each batch, by its offset.
     batches: SortedMap<Offset, u32>,
+    /// A listed segment that is missing or corrupt.
+    damaged: Option<RemoteSegment>,
 }
 
 #[derive(Debug, Default)]
@@ -117,6 +124,8 @@ impl Oracle {
             partitions: SortedMap::new(),
             deletions: SortedMap::new(),
             copy: (knobs.lost_at, None),
+            // With more nodes, a new replica may skip the uploaded records, and then lead.
+            damaged_at: knobs.damaged_at.filter(|_| plan.nodes == 1),
         };
         self.tiers = plan.tiering.map(tiers).map(Box::new);
     }
@@ -156,6 +165,15 @@ impl Oracle {
         if is_current && start > end && is_tiered() && !self.may_lose(&self.newest.1, partition.id) {
             return Err(format!("the local log starts at {start}, but the bucket has only the records below {end}"));
         }
+        let mut folders = self.tiers.iter().flat_map(|tiers| tiers.folders.iter());
+        let is_live = |remote: RemoteTopicId| view.image().remote_id(&partition.topic) == Some(remote);
+        let damaged = folders.find_map(|((remote, _), folder)| {
+            let is_lost = |segment: &RemoteSegment| start > segment.base.max(folder.manifest.start());
+            folder.damaged.filter(|segment| folder.id == partition.id && is_live(*remote) && is_lost(segment))
+        });
+        if let Some(segment) = damaged {
+            return Err(format!("the local log starts at {start}, but the segment at offset {} is missing or corrupt", segment.base));
+        }
         Ok(())
     }
 
@@ -193,9 +211,16 @@ impl Oracle {
         let (dir, may_lose) = (PartitionDir::new(key.0, key.1), self.may_lose(&self.newest.1, id));
         let manifest = load_manifest(objects, dir)?.ok_or("all manifests were deleted")?;
         // What a topic has deleted before its first manifest is checked as a local start.
-        let first = || Folder { id, manifest: Manifest::empty(manifest.start()), verified: SortedSet::new(), batches: SortedMap::new() };
+        let first = || Folder {
+            id,
+            manifest: Manifest::empty(manifest.start()),
+            verified: SortedSet::new(),
+            batches: SortedMap::new(),
+            damaged: None,
+        };
         let folder = tiers.folders.entry(key).or_insert_with(first);
         let before = std::mem::replace(&mut folder.manifest, manifest.clone());
+        let was_damaged = folder.damaged.take_if(|segment| !manifest.lists(segment.name)).is_some();
         let mut next = None;
         for segment in manifest.segments() {
             let expected = next.replace(segment.end).unwrap_or(manifest.start().min(segment.base));
@@ -210,12 +235,21 @@ impl Oracle {
                 }
             }
         }
+        // The copy for the restore must be intact.
+        let added = manifest.segments().back().filter(|last| last.base >= before.end() && tiers.copy.0.is_none());
+        if let Some((segment, at)) = added.and_then(|last| Some((last, tiers.damaged_at.take_if(|at| *at <= tiers.now)?))) {
+            objects.damage(&dir.segment(segment.name), at);
+            folder.damaged = Some(*segment);
+        }
         tiers.uploaded.raise(topic, key.1, manifest.end());
         self.features.on_upload(&self.newest.1, id, manifest.segments().len());
         if may_lose {
             return self.see_continuation(folder);
         }
-        if manifest.start() < before.start() || manifest.end() < before.end() || manifest.end() != next.unwrap_or(manifest.start()) {
+        if manifest.start() < before.start()
+            || (manifest.end() < before.end() && !was_damaged)
+            || manifest.end() != next.unwrap_or(manifest.start())
+        {
             return Err(format!("the manifest went from {}..{} to {}..{}", before.start(), before.end(), manifest.start(), manifest.end()));
         }
         let requested = tiers.deletions.get(&(topic.to_owned(), key.1)).copied().unwrap_or_default();
@@ -263,9 +297,13 @@ impl Oracle {
             }
         }
         tiers.bucket.at(tiers.now, |objects| {
-            let mut dirs = SortedSet::new();
+            let (mut dirs, mut generations) = (SortedSet::new(), 0);
             let mut is_leaked = |key: &&String| match parse(key) {
                 Some((folder, kind, name)) => !live.contains_key(&folder.0) || !is_needed(&tiers.folders[&folder].manifest, kind, name),
+                None if key.split_once('/').is_some_and(|(_, name)| Generation::parse(name).is_some()) => {
+                    generations += 1;
+                    generations > GENERATIONS_MAX
+                }
                 None => !dirs.insert(key.rsplit_once('/').map(|(dir, _)| dir.to_owned())),
             };
             if let Some(key) = objects.keys().find(&mut is_leaked) {

@@ -41,7 +41,7 @@ pub use group::{ConsumerKnobs, GroupKnobs};
 pub(crate) use names::{CLUSTER, LOG_DIRS, controller_endpoint};
 pub(crate) use plain::SIMPLER;
 pub use quorum::{PatienceKnobs, QuorumKnobs};
-pub use tiering::TieringKnobs;
+pub use tiering::{TieringKnobs, WrongBucket};
 pub use topics::TopicKnobs;
 pub use traffic::Traffic;
 

@@ -30,6 +30,7 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
     |plan| plan.shares_topics = false,
     |plan| plan.tiering = None,
     |plan| plan.tiering.iter_mut().for_each(|knobs| (knobs.faults, knobs.outage) = (0, None)),
+    |plan| plan.tiering.iter_mut().for_each(|knobs| (knobs.swap, knobs.damaged_at) = (None, None)),
     |plan| plan.codec = false,
     |plan| plan.segment_bytes = 1 << 20,
     |plan| plan.tail_bytes = 16 << 20,

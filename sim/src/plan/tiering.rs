@@ -32,12 +32,33 @@ pub struct TieringKnobs {
     pub outage: Option<(u64, u64)>,
     /// On the madsim tier, a new cluster is restored from the bucket as it was at this time, in ns.
     pub lost_at: Option<u64>,
+    /// From when until when the brokers reach another bucket, in ns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub swap: Option<(u64, u64, WrongBucket)>,
+    /// In a cluster of one node, the first segment that is committed after this time is lost or corrupted, in ns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damaged_at: Option<u64>,
+}
+
+/// What the brokers reach instead of their bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WrongBucket {
+    /// An empty one.
+    Empty,
+    /// A copy from the time of the first upload.
+    Older,
+    /// A current copy, in which another cluster has written a generation.
+    Taken,
 }
 
 /// A quarter of the seeds, except those in which some nodes pass for Kafka.
 pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
     let rng = &mut rng::stream(seed, "tiering");
     let (is_tiered, outage) = (rng.random_ratio(1, 4) && seed % 4 != 1, rng.random_range(0..LOAD));
+    let mistakes = &mut rng::stream(seed, "wrong bucket");
+    let (swap, wrong) =
+        (mistakes.random_range(4 * SECOND..LOAD), *pick(mistakes, &[WrongBucket::Empty, WrongBucket::Older, WrongBucket::Taken]));
     is_tiered.then(|| TieringKnobs {
         segment_bytes: *pick(rng, &[4_000, 30_000, 1 << 20]),
         memory_bytes: *pick(rng, &[8_000, 200_000, 16 << 20]),
@@ -48,6 +69,8 @@ pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
         faults: *pick(rng, &[0, 2, 10, 20]),
         outage: Some((outage, outage + rng.random_range(SECOND..10 * SECOND))).filter(|_| rng.random_bool(0.5)),
         lost_at: Some(rng.random_range(2 * SECOND..LOAD)).filter(|_| rng.random_ratio(2, 3)),
+        swap: Some((swap, swap + mistakes.random_range(4 * SECOND..10 * SECOND), wrong)).filter(|_| mistakes.random_bool(0.5)),
+        damaged_at: Some(mistakes.random_range(0..LOAD)),
     })
 }
 

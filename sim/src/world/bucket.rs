@@ -1,10 +1,11 @@
-//! An object store with delays, throttling, outages, corrupt reads, and writes that take effect long after they have timed out.
+//! An object store with delays, throttling, outages, corrupt reads, and writes that take effect long after they have timed out. For a while, the
+//! brokers may reach a wrong one instead.
 
-use crate::plan::{SECOND, TieringKnobs};
+use crate::plan::{SECOND, TieringKnobs, WrongBucket};
 use crate::random::Random as _;
 use bytes::Bytes;
 use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::remote::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
+use klamm_core::remote::{Generation, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, check_segment, find_time};
 use klamm_core::rng::{self, Rng};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -56,6 +57,7 @@ impl Objects {
                 let within = |at: u64| object.len().min(at as usize);
                 return Ok(RemoteReply::Ranges(ranges.iter().map(|range| object.slice(within(range.start)..within(range.end))).collect()));
             }
+            RemoteOp::Check { key, segment } => return Ok(check_segment(&segment, self.get(&key).ok_or(RemoteFault::NotFound)?)),
             RemoteOp::List { dir } => {
                 let names = self.below(&dir).filter_map(|key| key[dir.len()..].split('/').find(|part| !part.is_empty()));
                 // No order is promised.
@@ -78,6 +80,19 @@ impl Objects {
     fn delete(&mut self, keys: Vec<String>) {
         let existing = keys.into_iter().filter(|key| self.by_key.remove(key).is_some());
         self.changes.extend(existing.map(|key| (key, Change::Deleted)));
+    }
+
+    /// Loses an object, or flips a bit of its index or of its first batch. `choice` selects which.
+    pub(crate) fn damage(&mut self, key: &str, choice: u64) {
+        let Some(mut content) = self.by_key.remove(key).filter(|_| !choice.is_multiple_of(3)).map(Vec::from) else { return };
+        let at = if choice % 3 == 1 { content.len() - 1 } else { 30 };
+        content[at] ^= 2;
+        self.by_key.insert(key.to_owned(), content.into());
+    }
+
+    /// The cluster's folder, and its newest generation.
+    fn newest_generation(&self) -> Option<(&str, Generation)> {
+        self.keys().filter_map(|key| key.split_once('/')).filter_map(|(owner, name)| Some((owner, Generation::parse(name)?))).max()
     }
 
     pub(crate) fn take_changes(&mut self) -> Vec<(String, Change)> {
@@ -106,13 +121,24 @@ enum Fault {
 }
 
 #[derive(Debug)]
+struct Request {
+    op: RemoteOp,
+    is_awaited: bool,
+    reaches_wrong: bool,
+}
+
+#[derive(Debug)]
 struct State {
     knobs: TieringKnobs,
     rng: Rng,
     objects: Objects,
+    /// The bucket at the time of the first upload.
+    backup: Option<Objects>,
+    /// What the brokers reach during the swap.
+    wrong: Option<Objects>,
     started: u64,
-    /// By the time at which they take effect, and their number. With `true` a client waits for the result.
-    in_transit: SortedMap<(u64, u64), (RemoteOp, bool)>,
+    /// By the time at which they take effect, and their number.
+    in_transit: SortedMap<(u64, u64), Request>,
     outcomes: SortedMap<u64, RemoteOutcome>,
 }
 
@@ -128,10 +154,41 @@ impl State {
 
     fn advance(&mut self, now: u64) {
         while self.in_transit.first_key_value().is_some_and(|((at, _), _)| *at <= now) {
-            let ((_, number), (op, is_awaited)) = self.in_transit.pop_first().expect("it is not empty");
-            let outcome = self.objects.perform(op);
+            let ((_, number), Request { op, is_awaited, reaches_wrong }) = self.in_transit.pop_first().expect("it is not empty");
+            if self.backup.is_none() && matches!(&op, RemoteOp::Put { key, .. } if key.contains("/segments/")) {
+                self.backup = Some(self.objects.clone());
+            }
+            let outcome = self.wrong.as_mut().filter(|_| reaches_wrong).unwrap_or(&mut self.objects).perform(op);
             self.outcomes.extend(is_awaited.then_some((number, outcome)));
         }
+    }
+
+    /// Whether a request that starts now reaches the wrong bucket.
+    fn is_swapped(&mut self, now: u64) -> bool {
+        let Some((_, _, kind)) = self.knobs.swap.filter(|(from, until, _)| (*from..*until).contains(&now)) else { return false };
+        if self.wrong.is_none() {
+            self.wrong = self.wrong_bucket(kind);
+        }
+        if self.wrong.is_none() {
+            self.knobs.swap = None;
+        }
+        self.wrong.is_some()
+    }
+
+    /// `None` while a cluster could not tell it from its own: that accepts the last two generations which it has recorded.
+    fn wrong_bucket(&self, kind: WrongBucket) -> Option<Objects> {
+        let (owner, newest) = self.objects.newest_generation()?;
+        let mut wrong = match kind {
+            WrongBucket::Empty => Objects::default(),
+            WrongBucket::Older => self.backup.clone()?,
+            WrongBucket::Taken => self.objects.clone(),
+        };
+        if kind == WrongBucket::Taken {
+            wrong.put(format!("{owner}/{}", Generation { number: newest.number + 1_000, token: 0 }), Bytes::new());
+        } else if wrong.newest_generation().map_or(0, |(_, it)| it.number) + 3 > newest.number {
+            return None;
+        }
+        Some(wrong)
     }
 }
 
@@ -142,7 +199,8 @@ pub(crate) struct Bucket(Arc<Mutex<State>>);
 impl Bucket {
     pub(crate) fn new(seed: u64, knobs: TieringKnobs, objects: Objects) -> Self {
         let rng = rng::stream(seed, "bucket");
-        Self(Arc::new(Mutex::new(State { knobs, rng, objects, started: 0, in_transit: SortedMap::new(), outcomes: SortedMap::new() })))
+        let (in_transit, outcomes) = (SortedMap::new(), SortedMap::new());
+        Self(Arc::new(Mutex::new(State { knobs, rng, objects, backup: None, wrong: None, started: 0, in_transit, outcomes })))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -152,6 +210,7 @@ impl Bucket {
     /// The operation continues if its client dies.
     pub(crate) fn start(&self, now: u64, op: RemoteOp) -> Pending {
         let state = &mut *self.state();
+        let reaches_wrong = state.is_swapped(now);
         let (knobs, rng) = (state.knobs, &mut state.rng);
         let kinds: &[Fault] = match knobs.outage {
             _ if matches!(op, RemoteOp::FindTime { .. }) => &[],
@@ -166,7 +225,7 @@ impl Bucket {
         let lands = now + rng.random_range(1..=if is_late { LATE } else { took });
         state.started += 1;
         if fault != Some(Fault::Refused) {
-            state.in_transit.insert((lands, state.started), (op, fault != Some(Fault::TimesOut)));
+            state.in_transit.insert((lands, state.started), Request { op, is_awaited: fault != Some(Fault::TimesOut), reaches_wrong });
         }
         Pending { number: state.started, ends: now + took, fault }
     }
@@ -192,7 +251,7 @@ impl Bucket {
     /// Ends its faults. Requests that have timed out may still take effect.
     pub(crate) fn heal(&self) {
         let knobs = &mut self.state().knobs;
-        (knobs.faults, knobs.outage) = (0, None);
+        (knobs.faults, knobs.outage, knobs.swap) = (0, None, None);
     }
 
     /// Its content at this time.

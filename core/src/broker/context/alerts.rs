@@ -14,11 +14,16 @@ pub enum Alert {
     ClockJump,
     /// Nodes disagree on a setting that deletes or admits, and the most protective value applies.
     SettingsDiffer,
+    /// The bucket is unreachable, is not the cluster's, or has another writer.
+    Bucket,
+    /// A tiered partition has lost records, or cannot be uploaded.
+    TieredPartition,
 }
 
 impl Alert {
     /// Every kind.
-    pub const ALL: &[Self] = &[Self::LogConflict, Self::ClockSkew, Self::ClockJump, Self::SettingsDiffer];
+    pub const ALL: &[Self] =
+        &[Self::LogConflict, Self::ClockSkew, Self::ClockJump, Self::SettingsDiffer, Self::Bucket, Self::TieredPartition];
 
     /// Its label in the metrics.
     #[must_use]
@@ -28,6 +33,8 @@ impl Alert {
             Self::ClockSkew => "clock_skew",
             Self::ClockJump => "clock_jump",
             Self::SettingsDiffer => "settings_differ",
+            Self::Bucket => "bucket",
+            Self::TieredPartition => "tiered_partition",
         }
     }
 
@@ -35,10 +42,8 @@ impl Alert {
     #[must_use]
     pub fn is_error(self) -> bool {
         match self {
-            Self::LogConflict => true,
-            Self::ClockSkew => true,
-            Self::ClockJump => false,
-            Self::SettingsDiffer => false,
+            Self::LogConflict | Self::ClockSkew | Self::Bucket | Self::TieredPartition => true,
+            Self::ClockJump | Self::SettingsDiffer => false,
         }
     }
 }

@@ -4,7 +4,7 @@ use super::Context;
 use crate::broker::Effect;
 use crate::config::remote::URL;
 use crate::id::Ticket;
-use crate::remote::RemoteOp;
+use crate::remote::{Generation, RemoteOp};
 use crate::time::Throttle;
 
 #[derive(Clone, Debug, Default)]
@@ -12,6 +12,7 @@ pub(super) struct Bucket {
     is_enabled: bool,
     errors: u64,
     warnings: Throttle,
+    written: Generation,
 }
 
 impl Context {
@@ -36,6 +37,15 @@ impl Context {
         if self.bucket.warnings.allows(self.now.at) {
             self.warn(format!("tiered storage: {what}; retrying, and keeping local data meanwhile"));
         }
+    }
+
+    /// The last generation that this process has written. Its heartbeats report it.
+    pub(crate) fn written_generation(&self) -> Generation {
+        self.bucket.written
+    }
+
+    pub(crate) fn set_written_generation(&mut self, generation: Generation) {
+        self.bucket.written = generation;
     }
 
     pub(crate) fn bucket_errors(&self) -> u64 {

@@ -81,8 +81,9 @@ impl QuorumController {
             let conn = sessions.connections.entry(body.broker_id).or_insert(token.conn);
             *conn = token.conn.max(*conn);
         }
-        let plan = sessions.liveness.heartbeat(cx.now(), &mut cx.planner(metadata.planned()), body, metadata.end());
+        let mut plan = sessions.liveness.heartbeat(cx.now(), &mut cx.planner(metadata.planned()), body, metadata.end());
         if plan.response.error_code.is_none() {
+            plan.records.extend(cx.planner(metadata.planned()).advance_generation(body.klamm_generation_token.cast_unsigned()));
             self.confirm_handovers(cx, body);
         }
         self.propose(cx, metadata, replicas, token, plan);

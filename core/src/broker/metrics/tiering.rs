@@ -32,7 +32,7 @@ impl View<'_> {
         let (tiering, replicas) = (&self.broker().tiering, &self.broker().replicas);
         let (uploaded_bytes, downloaded_bytes) = (tiering.uploaded_bytes(), replicas.downloaded_bytes());
         let mut all = TieringGauges { uploaded_bytes, downloaded_bytes, errors: self.broker().cx.bucket_errors(), ..Default::default() };
-        for (id, is_failing) in tiering.partitions() {
+        for (id, is_failing) in tiering.partitions(&self.broker().cx) {
             let manifest = replicas.manifest(id);
             all.partitions += 1;
             all.failing_partitions += usize::from(is_failing);

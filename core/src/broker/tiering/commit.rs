@@ -2,15 +2,20 @@
 //!
 //! ```text
 //!   Unclaimed ──load──► compare with the log ──put, list──► Active ◄──put, list──► Committing
+//!       ▲                      │
+//!       └────── Waiting ◄──────┘ the bucket may not be written
 //! ```
+//!
+//! What a load or a commit has found counts only after another listing has identified the bucket.
 
+use super::owner::Listing;
 use super::writer::State;
 use super::{Attempt, REQUESTS_MAX, Tiering, retention};
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
 use crate::config::remote::{self, Origin};
 use crate::controller::Image;
-use crate::id::Offset;
+use crate::id::{LeaderEpoch, Offset};
 use crate::log::Log;
 use crate::partition::PartitionId;
 use crate::remote::layout::{SegmentName, sequences};
@@ -22,6 +27,11 @@ use crate::{mutant, probe};
 pub(super) enum Step {
     Load(ManifestLoader),
     Put(Update),
+    /// Lists the segments of a partition without a manifest.
+    FindSegments,
+    IdentifyLoaded(Listing, Option<Box<Manifest>>),
+    /// With the names of the manifests.
+    IdentifyCommitted(Listing, Update, Vec<String>),
     /// Lists the manifests, to see that the new one is the newest.
     Verify(Update),
     ListSegments,
@@ -52,8 +62,33 @@ fn relate(log: &Log, manifest: &Manifest) -> Relation {
     Relation::Diverges(manifest.segments().iter().rfind(|it| is_shared(it)).map_or(Offset::ZERO, |it| it.end).max(log.start()))
 }
 
+/// Another cluster may have uploaded other records at the offsets that `log` has. An empty log is new, and continues after the bucket's records.
+fn take_over(cx: &mut Context, manifest: &mut Manifest, log: &Log, lineage: u64, epoch: LeaderEpoch) {
+    if log.end() > Offset::ZERO && manifest.end() > log.start() {
+        let (name, start, end) = (log.name(), log.start(), manifest.end());
+        cx.warn(format!("{name}: the bucket was taken over; replacing its offsets {start} to {end} with the local records"));
+        manifest.truncate(start);
+    }
+    manifest.adopt(lineage, epoch);
+}
+
+/// Drops the segments that must be uploaded again: those from `lost` on, and those that differ from the log.
+fn drop_replaced(cx: &mut Context, manifest: &mut Manifest, log: &Log, lost: Option<RemoteSegment>) {
+    let is_local = |segment: &RemoteSegment| log.start() < segment.end && relate(log, manifest) == Relation::Continues;
+    if let Some(segment) = lost.filter(|segment| manifest.lists(segment.name) && is_local(segment)) {
+        let from = segment.base.max(log.start());
+        cx.warn(format!("{}: a segment in the bucket is missing or corrupt; uploading again from offset {from}", log.name()));
+        manifest.truncate(from);
+    }
+    if let Relation::Diverges(at) = relate(log, manifest) {
+        cx.warn(format!("{}: replacing the uploaded records from offset {at} to {} with newer local ones", log.name(), manifest.end()));
+        manifest.truncate(at);
+    }
+}
+
 impl Tiering {
     pub(super) fn start_commits(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
+        let may_write = self.owner.may_write(cx);
         while self.commits.len() < REQUESTS_MAX
             && let Some(id) = self.commit_queue.pop()
         {
@@ -63,6 +98,8 @@ impl Tiering {
                 writer.state = State::Claiming;
                 let (loader, op) = ManifestLoader::start(writer.dir);
                 self.commits.insert(cx.remote(op), (attempt, Step::Load(loader)));
+            } else if !may_write {
+                self.waiting.push(id);
             } else if let Some(manifest) = replicas.manifest(id).filter(|_| writer.has_update(replicas, id)) {
                 writer.state = State::Committing;
                 let (start, complete) = (replicas.wanted_start(id).unwrap_or_default(), writer.uploads.iter().take_while(|it| it.1));
@@ -90,19 +127,42 @@ impl Tiering {
         let id = attempt.id;
         let listed =
             |outcome: RemoteOutcome, dir: String| outcome.map(RemoteReply::into_names).map_err(|why| format!("cannot list {dir}: {why}"));
+        let (identify, listing) = self.owner.list(cx);
         let next = match step {
-            Step::Load(loader) => loader.advance(outcome).and_then(|step| match step {
-                LoadStep::Next(loader, op) => Ok(Some((op, Step::Load(loader)))),
-                LoadStep::Done(manifest) => Ok(self.on_loaded(cx, replicas, id, manifest)?.map(|claim| (claim.put(dir), Step::Put(claim)))),
+            Step::Load(loader) => loader.advance(outcome).map(|step| match step {
+                LoadStep::Next(loader, op) => Some((op, Step::Load(loader))),
+                LoadStep::Done(Some(manifest)) => Some((identify, Step::IdentifyLoaded(listing, Some(Box::new(manifest))))),
+                // The log has all records, so nothing follows from the missing manifest.
+                LoadStep::Done(None) if replicas.log(id).is_some_and(|log| log.start() == Offset::ZERO) => {
+                    Some((identify, Step::IdentifyLoaded(listing, None)))
+                }
+                LoadStep::Done(None) => Some((RemoteOp::List { dir: dir.segments() }, Step::FindSegments)),
             }),
+            Step::FindSegments => listed(outcome, dir.segments()).and_then(|names| match names.len() {
+                0 => Ok(Some((identify, Step::IdentifyLoaded(listing, None)))),
+                count => Err(format!("{} is empty, but the partition has {count} segment(s); put its manifest back", dir.manifests())),
+            }),
+            Step::IdentifyLoaded(listing, manifest) => {
+                // A segment that was missing from another bucket may be in this one.
+                let lost = self.current(attempt).and_then(|writer| writer.lost.take());
+                let identified = self.owner.on_listed(cx, image, &listing, outcome);
+                let claim = identified.and_then(|_| self.on_loaded(cx, replicas, id, manifest.map(|it| *it), lost));
+                claim.map(|claim| claim.map(|claim| (claim.put(dir), Step::Put(claim))))
+            }
             Step::Put(update) => match outcome {
                 Err(_) if mutant!(CommitNotRetried) && state == State::Committing => Ok(None),
                 Err(why) if !mutant!(FailedCommitTrusted) => Err(format!("cannot write {}: {why}", dir.manifest(update.sequence()))),
                 Ok(_) | Err(_) => Ok(Some((RemoteOp::List { dir: dir.manifests() }, Step::Verify(update)))),
             },
             Step::Verify(update) => {
-                listed(outcome, dir.manifests()).and_then(|names| self.on_listed(cx, image, replicas, id, update, &names))
+                listed(outcome, dir.manifests()).map(|names| Some((identify, Step::IdentifyCommitted(listing, update, names))))
             }
+            Step::IdentifyCommitted(listing, update, names) => self.owner.on_listed(cx, image, &listing, outcome).and_then(|_| {
+                if !self.owner.may_write(cx) {
+                    return Err("the bucket became read-only during a commit".to_owned());
+                }
+                self.on_listed(cx, image, replicas, id, update, &names)
+            }),
             Step::ListSegments => listed(outcome, dir.segments()).map(|names| self.delete_orphans(cx, replicas, id, &names)).map(|()| None),
         };
         match next {
@@ -111,62 +171,63 @@ impl Tiering {
         }
     }
 
-    /// Returns the claim to commit. Without one, the writer has backed off.
+    /// Returns the claim to commit. Without one, the writer waits or has backed off.
     fn on_loaded(
         &mut self,
         cx: &mut Context,
         replicas: &mut ReplicaManager,
         id: PartitionId,
         found: Option<Manifest>,
+        lost: Option<RemoteSegment>,
     ) -> Result<Option<Update>, String> {
-        let (dir, epoch) = (self.writers[&id].dir, self.writers[&id].epoch);
+        let (writer, lineage) = (self.writers.get_mut(&id).expect("the attempt is current"), self.owner.lineage());
+        let (dir, epoch) = (writer.dir, writer.epoch);
+        if lineage == 0 && found.as_ref().is_some_and(|manifest| manifest.lineage() != 0) {
+            return Err("another copy of this cluster has taken the bucket over".to_owned());
+        }
+        if !self.owner.may_write(cx) {
+            probe!("a leader waits until the bucket may be written");
+            writer.state = State::Waiting;
+            self.waiting.push(id);
+            found.into_iter().for_each(|manifest| replicas.set_manifest(cx, id, dir, manifest));
+            return Ok(None);
+        }
         let is_restoring = |origin| matches!(origin, Origin::Restored { partitions, .. } if id.index.0 < partitions);
         let ready = replicas.log(id).zip(replicas.tiered_topic(id).map(|topic| topic.origin));
         let Some((log, origin)) = ready.filter(|(log, origin)| found.is_some() || !is_restoring(*origin) || log.end() > Offset::ZERO)
         else {
-            self.writers.get_mut(&id).into_iter().for_each(|writer| writer.failures = writer.failures.min(1));
+            writer.failures = writer.failures.min(1);
             self.restart(cx, id);
             return Ok(None);
         };
-        let altered_here = cx.bucket_url().map(|url| Origin::Altered { bucket: remote::checksum(url) });
+        // If two buckets could give up records, a change of the bucket and back might delete them from both.
+        let is_first_bucket =
+            lineage == 0 && cx.bucket_url().is_some_and(|url| origin == Origin::Altered { bucket: remote::checksum(url) });
         let mut manifest = match found {
-            Some(manifest) if manifest.leader_epoch() > epoch => {
-                probe!("a deposed leader finds the manifest of its successor");
-                replicas.on_newer_manifest(id, manifest.leader_epoch());
-                return Err(format!(
-                    "rejecting writes, because the bucket has leader epoch {} and this broker leads in epoch {epoch}: \
-                     it was deposed, or the cluster was started from a backup",
-                    manifest.leader_epoch()
-                ));
-            }
             Some(manifest) => manifest,
-            None if log.start() == Offset::ZERO || Some(origin) == altered_here => Manifest::provisional(log.start()),
-            None => {
-                return Err(format!(
-                    "{} is empty, but should list the offsets below {}: check that remote.log.storage.url names the right bucket",
-                    dir.manifests(),
-                    log.start()
-                ));
-            }
+            None if is_first_bucket => Manifest::provisional(log.start()),
+            None if log.start() == Offset::ZERO || lineage != 0 => Manifest::empty(Offset::ZERO),
+            None => return Err(format!("{} is empty, but should list the offsets below {}", dir.manifests(), log.start())),
         };
-        // If two buckets could give up records, a change of the URL and back might delete them from both.
-        if Some(origin) != altered_here {
+        if !is_first_bucket {
             manifest.confirm();
         }
-        if let Relation::Diverges(at) = relate(log, &manifest) {
-            cx.warn(format!("{}: replacing the uploaded records from offset {at} to {} with newer local ones", log.name(), manifest.end()));
-            manifest.truncate(at);
+        if manifest.lineage() != lineage {
+            take_over(cx, &mut manifest, log, lineage, epoch);
         }
+        if manifest.leader_epoch() > epoch {
+            probe!("a deposed leader finds the manifest of its successor");
+            let newer = manifest.leader_epoch();
+            replicas.on_newer_manifest(id, newer);
+            return Err(format!("rejecting writes, because the bucket has leader epoch {newer} and this broker leads in epoch {epoch}"));
+        }
+        drop_replaced(cx, &mut manifest, log, lost);
         let start = manifest.start_with(log.start());
         if manifest.end() < start {
-            cx.warn(format!(
-                "{}: the log now starts at {start}, because offsets {} to {start} were not uploaded to this bucket",
-                log.name(),
-                manifest.end()
-            ));
-        } else if manifest.end() < log.start() {
-            cx.error(format!("{}: offsets {} to {} are neither local nor in the bucket", log.name(), manifest.end(), log.start()));
+            let (name, end) = (log.name(), manifest.end());
+            cx.warn(format!("{name}: the log now starts at {start}, because offsets {end} to {start} were deleted before it was tiered"));
         }
+        writer.gap = manifest.gaps(log.start()).last().filter(|gap| gap.end > start);
         replicas.set_manifest(cx, id, dir, manifest);
         // Retention must free space in a bucket that takes no more segments.
         Ok(replicas.manifest(id).map(|manifest| manifest.claim(epoch, replicas.wanted_start(id).unwrap_or_default().max(start))))

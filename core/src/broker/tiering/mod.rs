@@ -1,19 +1,23 @@
 //! `Tiering`: writes the bucket (docs/adr/0024).
 //!
-//! Each tiered partition that this broker leads has a `Writer`. `commit` claims and updates its manifest, `upload` makes its segments, and `retention`
-//! decides what either tier deletes. `publisher` writes what a restore needs besides, and deletes the objects of topics that are gone.
+//! Each tiered partition that this broker leads has a `Writer`. `commit` claims and updates its manifest, `upload` makes its segments, `retention`
+//! decides what either tier deletes, and `check` reads segments back first. `publisher` writes what a restore needs besides, and `purge` deletes the
+//! objects of topics that are gone. Nothing is written or deleted unless `owner` has identified the bucket.
 //!
 //! Any failure makes a writer start over from the bucket, after a backoff. It deletes nothing locally until it has succeeded.
 
+mod check;
 mod commit;
+mod owner;
 mod publisher;
+mod purge;
 mod retention;
 mod upload;
 mod writer;
 
 pub(crate) use publisher::GroupOffsets;
 
-use super::context::{Context, Deadline, Operations, Phase, TimerKind, Timers};
+use super::context::{Alert, Context, Deadline, Operations, Phase, TimerKind, Timers, earliest};
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
 use crate::collections::{SortedMap, SortedSet};
@@ -21,15 +25,19 @@ use crate::config::remote::RemoteConfig;
 use crate::controller::{Change, Image};
 use crate::id::Ticket;
 use crate::partition::PartitionId;
-use crate::remote::RemoteOutcome;
 use crate::remote::layout::PartitionDir;
+use crate::remote::{RemoteOutcome, RemoteSegment};
+use owner::{BucketOwner, is_first_broker};
 use publisher::Publisher;
+use purge::Purger;
 use rand::Rng as _;
 use std::collections::VecDeque;
 use writer::{State, Writer};
 
 /// The manifests that are loaded or committed at once. The same limit applies to uploads.
 const REQUESTS_MAX: usize = 32;
+/// A partition that has failed this often in a row raises an alert.
+const FAILURES_SHOWN: u32 = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
@@ -76,7 +84,10 @@ impl Queue {
 #[derive(Clone, Debug)]
 pub(crate) struct Tiering {
     config: RemoteConfig,
+    owner: BucketOwner,
     writers: SortedMap<PartitionId, Writer>,
+    /// The writers that wait until the bucket may be written.
+    waiting: Queue,
     last_attempt: u64,
     /// Partitions for `run` to look at.
     changed: SortedSet<PartitionId>,
@@ -86,7 +97,12 @@ pub(crate) struct Tiering {
     upload_queue: Queue,
     loads: Operations<upload::Load>,
     puts: Operations<upload::Put>,
+    /// The bytes that may be in transit. It follows the speed of the link.
+    window: u64,
+    check_queue: Queue,
+    checks: Operations<(Attempt, RemoteSegment)>,
     publisher: Publisher,
+    purger: Purger,
     timers: Timers<Timer>,
     is_started: bool,
     uploaded_bytes: u64,
@@ -94,9 +110,12 @@ pub(crate) struct Tiering {
 
 impl Tiering {
     pub(crate) fn new(cx: &Context) -> Self {
+        let config = RemoteConfig::new(&cx.config().fixed);
         Self {
-            config: RemoteConfig::new(&cx.config().fixed),
+            config,
+            owner: BucketOwner::new(&config),
             writers: SortedMap::new(),
+            waiting: Queue::default(),
             last_attempt: 0,
             changed: SortedSet::new(),
             commit_queue: Queue::default(),
@@ -105,7 +124,11 @@ impl Tiering {
             upload_queue: Queue::default(),
             loads: Operations::default(),
             puts: Operations::default(),
+            window: config.window_max(),
+            check_queue: Queue::default(),
+            checks: Operations::default(),
             publisher: Publisher::default(),
+            purger: Purger::default(),
             timers: Timers::default(),
             is_started: false,
             uploaded_bytes: 0,
@@ -113,9 +136,10 @@ impl Tiering {
     }
 
     /// The broker has begun to serve.
-    pub(crate) fn start(&mut self, cx: &Context) {
+    pub(crate) fn start(&mut self, cx: &Context, image: &Image) {
         self.is_started = cx.bucket_url().is_some();
         if self.is_started {
+            self.owner.start(cx, image);
             self.timers.reset(cx, self.config.task_interval, Timer::Task);
         }
     }
@@ -126,8 +150,17 @@ impl Tiering {
         }
     }
 
-    pub(crate) fn on_metadata_changed(&mut self, changes: &[Change]) {
-        self.publisher.on_metadata_changed(changes);
+    pub(crate) fn on_metadata_changed(&mut self, cx: &mut Context, image: &Image, changes: &[Change]) {
+        let lineage = self.owner.lineage();
+        if self.is_started {
+            self.owner.on_metadata_changed(cx, image);
+        }
+        // After a takeover, the bucket may lack anything that was written before.
+        if self.owner.lineage() != lineage {
+            self.publisher = Publisher::default();
+            self.writers.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.restart(cx, id));
+        }
+        self.publisher.on_metadata_changed(image, changes);
     }
 
     /// Starts what is due. Returns whether it has looked at a partition.
@@ -141,6 +174,11 @@ impl Tiering {
         if !self.is_started {
             return false;
         }
+        let may_write = self.owner.may_write(cx);
+        while may_write && let Some(id) = self.waiting.pop() {
+            self.writers.get_mut(&id).into_iter().for_each(Writer::stop_waiting);
+            self.changed.insert(id);
+        }
         let has_changes = !self.changed.is_empty();
         while let Some(id) = self.changed.pop_first() {
             self.follow_leadership(cx, metadata.image(), replicas, id);
@@ -148,6 +186,9 @@ impl Tiering {
         }
         if cx.phase() == Phase::Running {
             self.start_commits(cx, replicas);
+        }
+        if cx.phase() == Phase::Running && may_write {
+            self.start_checks(cx, replicas);
             self.start_uploads(cx, replicas);
             if let Some(at) = self.publisher.run(cx, &self.config, metadata, replicas, groups) {
                 self.timers.set_at(at, Timer::Resume);
@@ -178,7 +219,7 @@ impl Tiering {
         let Some(writer) = self.writers.get_mut(&id).filter(|writer| writer.not_before <= cx.now() && replicas.log(id).is_some()) else {
             return;
         };
-        if matches!(writer.state, State::Active | State::Committing) {
+        if writer.is_claimed() {
             retention::follow_manifest(cx, replicas, id);
         }
         if writer.state == State::Unclaimed || writer.has_update(replicas, id) {
@@ -189,6 +230,9 @@ impl Tiering {
         }
         if writer.next_upload(cx, &self.config, replicas, id).is_some() {
             self.upload_queue.push(id);
+        }
+        if writer.next_check(replicas, id).is_some() {
+            self.check_queue.push(id);
         }
     }
 
@@ -206,28 +250,72 @@ impl Tiering {
     }
 
     fn fail(&mut self, cx: &mut Context, replicas: &ReplicaManager, id: PartitionId, why: &str) {
-        cx.report_bucket_error(&format!("{}: {why}", replicas.get(id).map(|partition| partition.folder()).unwrap_or_default()));
+        let error = format!("{}: {why}", replicas.get(id).map(|partition| partition.folder()).unwrap_or_default());
+        cx.report_bucket_error(&error);
+        self.writers.get_mut(&id).expect("the attempt is current").error = error;
         self.restart(cx, id);
     }
 
-    pub(crate) fn deadline(&self) -> Deadline {
-        self.timers.deadline()
+    pub(crate) fn deadline(&self, cx: &Context) -> Deadline {
+        let listing = self.owner.deadline().filter(|_| cx.phase() == Phase::Running).map(|at| (at, "the owner of the bucket"));
+        earliest([self.timers.deadline(), listing])
     }
 
-    pub(crate) fn on_timer(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {
+    pub(crate) fn on_timer(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
+        if cx.phase() == Phase::Running {
+            self.owner.on_timer(cx);
+        }
         match self.timers.pop_expired(cx) {
-            Some(Timer::Task) if cx.phase() == Phase::Running => {
-                self.timers.set(cx, self.config.task_interval, Timer::Task);
-                self.publisher.on_task(cx, &self.config);
-                for (id, writer) in self.writers.iter_mut() {
-                    writer.checks_orphans |= writer.orphans_at <= cx.now();
-                    retention::enforce(cx, replicas, *id, writer);
-                    self.changed.insert(*id);
-                }
-            }
+            Some(Timer::Task) if cx.phase() == Phase::Running => self.run_task(cx, image, replicas),
             Some(Timer::Writer(id)) => drop(self.changed.insert(id)),
             Some(Timer::Task | Timer::Resume) | None => {}
         }
+    }
+
+    fn run_task(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
+        self.timers.set(cx, self.config.task_interval, Timer::Task);
+        self.update_alert(cx, replicas);
+        if !self.owner.may_write(cx) {
+            return;
+        }
+        if self.may_purge(cx, image) {
+            self.purger.start_round(cx, image);
+        }
+        if self.publisher.rewrite_if_due(cx, &self.config) {
+            self.purger.distrust_deletions();
+        }
+        for (id, writer) in self.writers.iter_mut() {
+            writer.checks_orphans |= writer.orphans_at <= cx.now();
+            retention::enforce(cx, replicas, *id, writer);
+            self.changed.insert(*id);
+        }
+    }
+
+    fn may_purge(&self, cx: &Context, image: &Image) -> bool {
+        self.owner.may_write(cx) && self.publisher.allows_purge() && is_first_broker(cx, image)
+    }
+
+    fn update_alert(&self, cx: &mut Context, replicas: &ReplicaManager) {
+        let describe = |(id, writer): (&PartitionId, &Writer)| {
+            let start = replicas.manifest(*id).map(|manifest| manifest.start());
+            let Some(gap) = writer.gap.clone().filter(|gap| start.is_some_and(|start| start < gap.end)) else {
+                return (writer.failures >= FAILURES_SHOWN && !self.owner.is_failing(cx))
+                    .then(|| writer.error.clone())
+                    .filter(|it| !it.is_empty());
+            };
+            Some(format!(
+                "{}: offsets {} to {} are neither local nor in the bucket. To accept that, and delete all records before them, run `klamm topic trim`",
+                replicas.get(*id)?.folder(),
+                gap.start,
+                gap.end
+            ))
+        };
+        let mut problems = self.writers.iter().filter_map(describe);
+        let message = problems.next().map(|first| match problems.count() {
+            0 => first,
+            others => format!("{first} ({others} more tiered partition(s) of broker {} have a problem)", cx.me()),
+        });
+        cx.set_alert(Alert::TieredPartition, message);
     }
 
     pub(crate) fn on_remote(
@@ -242,17 +330,25 @@ impl Tiering {
             self.on_commit_step(cx, image, replicas, (attempt, step), outcome);
         } else if let Some(put) = self.puts.take(ticket) {
             self.on_put(cx, replicas, put, outcome);
+        } else if let Some(check) = self.checks.take(ticket) {
+            self.on_checked(cx, replicas, check, outcome);
+        } else if self.owner.awaits(ticket) {
+            self.owner.on_remote(cx, image, ticket, outcome);
+        } else if self.purger.awaits(ticket) {
+            let may_delete = self.may_purge(cx, image);
+            self.purger.on_remote(cx, image, ticket, outcome, may_delete);
         } else if self.deletions.take(ticket).is_some() {
             // The next check for orphans repeats it.
             outcome.err().into_iter().for_each(|fault| cx.report_bucket_error(&format!("cannot delete objects: {fault}")));
-        } else if let Some(at) = self.publisher.on_remote(cx, &self.config, image, ticket, outcome) {
+        } else if let Some(at) = self.publisher.on_remote(cx, &self.config, ticket, outcome) {
             self.timers.set_at(at, Timer::Resume);
         }
     }
 
     /// The tiered partitions that this broker leads, each with whether its last attempt has failed.
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = (PartitionId, bool)> {
-        self.writers.iter().map(|(id, writer)| (*id, writer.failures > 0))
+    pub(crate) fn partitions(&self, cx: &Context) -> impl Iterator<Item = (PartitionId, bool)> {
+        let is_failing = self.owner.is_failing(cx);
+        self.writers.iter().map(move |(id, writer)| (*id, writer.failures > 0 || is_failing))
     }
 
     pub(crate) fn uploaded_bytes(&self) -> u64 {

@@ -1,8 +1,9 @@
-//! Writes what a restore needs besides the records, one object at a time, and deletes the folders of topics that are no longer tiered.
+//! Writes what a restore needs besides the records, one object at a time.
 //!
 //! A group coordinator writes the offsets of its partitions. The active broker with the lowest id does the rest. It does no harm if two brokers take
-//! themselves for that one, or have old metadata: an older version of an object has a lower name, and a folder that is garbage stays so.
+//! themselves for that one, or have old metadata: an older version of an object has a lower name.
 
+use super::owner::is_first_broker;
 use crate::broker::context::{Context, Operations};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
@@ -14,9 +15,8 @@ use crate::controller::{Change, Image, name};
 use crate::coordinator::offsets::Offsets;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Ticket, Uuid};
 use crate::partition::{OFFSETS_TOPIC, PartitionId};
-use crate::remote::{Catalog, CatalogTopic, GroupOffset, RemoteOp, RemoteOutcome, RemoteReply, SharedTopic, layout};
+use crate::remote::{Catalog, CatalogTopic, GroupOffset, RemoteOp, RemoteOutcome, SharedTopic, layout};
 use crate::time::Instant;
-use crate::{mutant, probe};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -24,6 +24,8 @@ use std::time::Duration;
 const DEFAULTS: [&str; 5] = ["cleanup.policy", "local.retention.bytes", "local.retention.ms", "retention.bytes", "retention.ms"];
 /// The pause after a catalog for each of its topics, so that encoding catalogs takes a small share of the time.
 const PAUSE_PER_TOPIC: Duration = Duration::from_micros(200);
+/// After this many failed writes in a row, the bucket may be full.
+const FAILURES_BEFORE_PURGE: u32 = 5;
 
 /// The groups of a partition of `__consumer_offsets` with their offsets and the topics that they read as share groups, if it is loaded.
 pub(crate) type GroupOffsets<'a> = &'a dyn Fn(PartitionIndex) -> Option<Vec<(&'a str, &'a Offsets, SortedSet<Uuid>)>>;
@@ -62,13 +64,12 @@ pub(super) struct Publisher {
     written_groups: SortedMap<PartitionIndex, (LeaderEpoch, Offset)>,
     /// When everything is written again, which also removes versions whose writes took effect late.
     rewrite_at: Instant,
-    lists_topics: bool,
-    /// `true` for the listing.
-    purges: Operations<bool>,
+    /// Since the last successful write.
+    failures: u32,
 }
 
 impl Publisher {
-    pub(super) fn on_metadata_changed(&mut self, changes: &[Change]) {
+    pub(super) fn on_metadata_changed(&mut self, image: &Image, changes: &[Change]) {
         let is_listed = |change: &Change| match change {
             Change::TopicCreated { .. } | Change::TopicDeleted { .. } | Change::PartitionCreated { .. } => true,
             Change::Configured { resource } => matches!(resource.kind, ResourceKind::Topic | ResourceKind::Broker),
@@ -76,17 +77,26 @@ impl Publisher {
         };
         self.is_catalog_current &= !changes.iter().any(is_listed);
         // Another topic may have been tiered.
-        if changes.iter().any(|change| matches!(change, Change::Configured { resource } if *resource == Resource::all_brokers())) {
+        let is_tiered = |resource: &Resource| resource.kind == ResourceKind::Topic && image.remote_id(&resource.name).is_some();
+        if changes.iter().any(|change| matches!(change, Change::Configured { resource } if is_tiered(resource))) {
             self.written_groups.clear();
         }
     }
 
-    pub(super) fn on_task(&mut self, cx: &Context, config: &RemoteConfig) {
-        self.lists_topics = true;
-        if self.rewrite_at <= cx.now() {
+    /// Returns whether it was due.
+    pub(super) fn rewrite_if_due(&mut self, cx: &Context, config: &RemoteConfig) -> bool {
+        let is_due = self.rewrite_at <= cx.now();
+        if is_due {
             (self.rewrite_at, self.is_catalog_current) = (cx.now().after(config.orphan_interval), false);
             self.written_groups.clear();
         }
+        is_due
+    }
+
+    /// The catalog should not list a topic whose objects are being deleted. But a full bucket takes no catalog until they are.
+    pub(super) fn allows_purge(&self) -> bool {
+        let is_writing = self.writes.iter().any(|(_, step)| matches!(step, Step::Put(Version { document: Document::Catalog, .. })));
+        (self.is_catalog_current && !is_writing) || self.failures >= FAILURES_BEFORE_PURGE
     }
 
     /// Starts the next write. Returns when to call it again, if that is not after its next request or task.
@@ -100,26 +110,18 @@ impl Publisher {
     ) -> Option<Instant> {
         let wants_catalog = !self.is_catalog_current && self.catalog_not_before <= cx.now();
         let wants_groups = self.next_group_partition.is_some() || self.groups_at <= cx.now();
-        if !(wants_catalog || wants_groups || self.lists_topics) || self.writes.len() > 0 || cx.now() < self.not_before {
+        if !(wants_catalog || wants_groups) || self.writes.len() > 0 || cx.now() < self.not_before {
             return None;
         }
         let image = metadata.image();
-        let is_first = image.brokers().keys().find(|id| image.is_active(**id)) == Some(&cx.me());
-        let Some(owner) = image.last_remote_id().map(RemoteTopicId::owner) else {
-            (self.is_catalog_current, self.lists_topics, self.groups_at) = (true, false, cx.now().after(config.upload_interval));
-            return Some(self.groups_at);
-        };
+        let owner = image.last_remote_id().map(RemoteTopicId::owner)?;
         if wants_catalog {
             self.catalog_not_before = cx.now().after(config.backoff.max(PAUSE_PER_TOPIC.saturating_mul(image.counts().0 as u32)));
-            if let Some(epoch) = metadata.applied_epoch(replicas).filter(|_| is_first) {
+            if let Some(epoch) = metadata.applied_epoch(replicas).filter(|_| is_first_broker(cx, image)) {
                 self.is_catalog_current = true;
                 self.put(cx, Document::Catalog, layout::catalog_dir(owner), (epoch, metadata.applied()), catalog(cx, image).encode());
                 return Some(self.catalog_not_before);
             }
-        }
-        // The catalog must not list a topic whose objects are being deleted.
-        if std::mem::take(&mut self.lists_topics) && is_first && self.is_catalog_current && self.purges.len() == 0 {
-            self.purges.insert(cx.remote(RemoteOp::List { dir: layout::topics_dir(owner) }), true);
         }
         let begins_round = self.next_group_partition.is_none() && self.groups_at <= cx.now();
         if begins_round {
@@ -166,24 +168,12 @@ impl Publisher {
     }
 
     /// Returns the end of the backoff after a failure.
-    pub(super) fn on_remote(
-        &mut self,
-        cx: &mut Context,
-        config: &RemoteConfig,
-        image: &Image,
-        ticket: Ticket,
-        outcome: RemoteOutcome,
-    ) -> Option<Instant> {
-        if let Some(is_listing) = self.purges.take(ticket) {
-            match outcome {
-                Ok(reply) if is_listing => self.purge(cx, image, reply),
-                Ok(_) => {}
-                Err(fault) => cx.report_bucket_error(&format!("cannot remove the objects of deleted topics: {fault}")),
-            }
-            return None;
-        }
+    pub(super) fn on_remote(&mut self, cx: &mut Context, config: &RemoteConfig, ticket: Ticket, outcome: RemoteOutcome) -> Option<Instant> {
         match (self.writes.take(ticket)?, outcome) {
-            (Step::Put(version), Ok(_)) => self.writes.insert(cx.remote(RemoteOp::List { dir: version.dir.clone() }), Step::List(version)),
+            (Step::Put(version), Ok(_)) => {
+                self.failures = 0;
+                self.writes.insert(cx.remote(RemoteOp::List { dir: version.dir.clone() }), Step::List(version));
+            }
             (Step::List(Version { document, dir, name: own }), Ok(reply)) => {
                 let names = reply.into_names();
                 if let Some(newest) = layout::newest(&names).filter(|newest| **newest > own) {
@@ -212,24 +202,12 @@ impl Publisher {
                     }
                 };
                 cx.report_bucket_error(&format!("cannot write {what}: {fault}"));
+                self.failures = self.failures.saturating_add(1);
                 self.not_before = cx.now().after(config.backoff.saturating_mul(4).min(config.backoff_max));
                 return Some(self.not_before);
             }
         }
         None
-    }
-
-    fn purge(&mut self, cx: &mut Context, image: &Image, listing: RemoteReply) {
-        let Some(last) = image.last_remote_id().filter(|_| self.is_catalog_current && self.writes.len() == 0) else { return };
-        let live: SortedSet<RemoteTopicId> = image.tiered_topics().map(|(_, id)| id).collect();
-        let folders =
-            listing.into_names().into_iter().filter_map(|name| RemoteTopicId::parse(&format!("{}/{name}", layout::topics_dir(last.owner))));
-        for id in folders.filter(|id| image.has_issued(*id) && !live.contains(id) && !mutant!(DeletedTopicStays)).take(super::REQUESTS_MAX)
-        {
-            probe!("the objects of a deleted topic are removed");
-            cx.info(format!("tiered storage: deleting {id}, whose topic was deleted or is no longer tiered"));
-            self.purges.insert(cx.remote(RemoteOp::DeleteAll { dir: id.to_string() }), false);
-        }
     }
 }
 

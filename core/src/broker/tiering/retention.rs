@@ -1,5 +1,5 @@
 //! Retention of a tiered partition. `retention.*` covers both tiers, and takes effect through a manifest. `local.retention.*` deletes local segments
-//! that a committed manifest covers. Followers take over their leader's local start.
+//! that a committed manifest covers, once they have been read back. Followers take over their leader's local start.
 
 use super::writer::Writer;
 use crate::broker::context::{ClusterTime, Context};
@@ -13,7 +13,7 @@ use crate::remote::Manifest;
 use crate::{mutant, probe};
 
 /// The periodic check.
-pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &Writer) {
+pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &mut Writer) {
     let Some(local) = local_config(replicas, id) else { return };
     let (wall, latest) = (cx.time().for_retention(local.retention_ms), cx.wall());
     replicas.update_log(cx, id, |log, ops| {
@@ -49,7 +49,7 @@ fn local_config(replicas: &ReplicaManager, id: PartitionId) -> Option<TopicConfi
     })
 }
 
-pub(super) fn delete_local(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &Writer) {
+pub(super) fn delete_local(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &mut Writer) {
     let Some((leader, local)) = replicas.leader(id).zip(local_config(replicas, id)) else { return };
     let uploaded = match replicas.manifest(id) {
         Some(manifest) if writer.is_claimed() => manifest.end().min(leader.high()),
@@ -57,7 +57,16 @@ pub(super) fn delete_local(cx: &mut Context, replicas: &mut ReplicaManager, id: 
         Some(_) | None => return,
     };
     let (log, wall) = (&leader.log, cx.time().for_retention(local.retention_ms));
-    let start = log.segments().retained_from(log.start(), uploaded, &local, wall);
+    let retained_from = |limit| log.segments().retained_from(log.start(), limit, &local, wall);
+    writer.check_until = retained_from(uploaded);
+    // With equal limits, the records expire in both tiers.
+    let needs_check = replicas.tiered_topic(id).is_some_and(|topic| !topic.keeps_all_locally) && replicas.manifest(id).is_some();
+    let start =
+        if needs_check && !mutant!(UploadNotReadBack) { retained_from(uploaded.min(writer.checked_to)) } else { writer.check_until };
+    if start == writer.check_until {
+        // The rest of the last segment is checked again when it is due.
+        writer.checked_to = start;
+    }
     if start > log.start() {
         probe!("local segments are deleted after their upload");
         cx.info(format!("{}: deleting the local segments from offset {} to {start}, which are uploaded", log.name(), log.start()));

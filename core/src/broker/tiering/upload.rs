@@ -1,6 +1,7 @@
 //! Reads a partition's records from its log, which verifies them, and uploads them as segments.
 //!
-//! A partition reads one segment at a time, while earlier ones are in transit. All of them share `remote.log.upload.buffer.bytes`.
+//! A partition reads one segment at a time, while earlier ones are in transit. All of them share a window of at most
+//! `remote.log.upload.buffer.bytes`. It shrinks after a failure, so that uploads over a slow link finish within their time limit.
 
 use super::{Attempt, REQUESTS_MAX, Tiering, Timer};
 use crate::broker::context::{Context, StoreOutcome};
@@ -15,10 +16,13 @@ use crate::remote::layout::SegmentName;
 use crate::remote::segment::SegmentBuilder;
 use crate::remote::{RemoteOp, RemoteOutcome};
 use crate::store::op::{StoreOp, Stored};
+use crate::time::Instant;
 use std::time::Duration;
 
 /// The pause while `remote.log.manager.copy.max.bytes.per.second` is exceeded.
 const QUOTA_PAUSE: Duration = Duration::from_millis(100);
+/// The window grows after an upload that took less than this. The client of the store allows 30 s.
+const FAST_UPLOAD: Duration = Duration::from_secs(5);
 
 /// A segment whose next batches the store is reading.
 #[derive(Clone, Debug)]
@@ -38,18 +42,24 @@ pub(super) struct Put {
     attempt: Attempt,
     name: SegmentName,
     bytes: u64,
+    started: Instant,
 }
 
 impl Tiering {
-    fn has_room_for_upload(&self) -> bool {
-        let (count, loading) = (self.loads.len() + self.puts.len(), (self.loads.len() as u64 + 1) * self.config.segment_bytes);
+    fn segment_bytes(&self) -> u64 {
+        self.config.segment_bytes.min(self.window)
+    }
+
+    pub(super) fn has_room_for_transfer(&self) -> bool {
+        let (count, loading) =
+            (self.loads.len() + self.puts.len() + self.checks.len(), (self.loads.len() as u64 + 1) * self.segment_bytes());
+        let checking = self.checks.iter().map(|(_, (_, segment))| u64::from(segment.bytes));
         count == 0
-            || (count < REQUESTS_MAX
-                && loading + self.puts.iter().map(|(_, put)| put.bytes).sum::<u64>() <= self.config.upload_buffer_bytes)
+            || (count < REQUESTS_MAX && loading + self.puts.iter().map(|(_, put)| put.bytes).chain(checking).sum::<u64>() <= self.window)
     }
 
     pub(super) fn start_uploads(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
-        while !self.upload_queue.order.is_empty() && self.has_room_for_upload() {
+        while !self.upload_queue.order.is_empty() && self.has_room_for_transfer() {
             if replicas.is_upload_quota_exceeded(cx) {
                 return self.timers.set_at(cx.now().rounded_up(QUOTA_PAUSE), Timer::Resume);
             }
@@ -109,7 +119,7 @@ impl Tiering {
             }
         };
         builder.extend(&batches, &aborted);
-        let has_room = builder.bytes() + self.config.block_bytes() <= self.config.segment_bytes;
+        let has_room = builder.bytes() + self.config.block_bytes() <= self.segment_bytes();
         if !batches.is_empty() && builder.end() < until && has_room {
             return self.load(cx, replicas, attempt, builder, until);
         }
@@ -131,11 +141,16 @@ impl Tiering {
         (writer.next_number, writer.is_loading) = (next_number, false);
         writer.uploads.push_back((segment, false));
         let op = RemoteOp::Put { key: writer.dir.segment(name), content, is_exclusive: false };
-        self.puts.insert(cx.remote(op), Put { attempt, name, bytes: segment.bytes.into() });
+        self.puts.insert(cx.remote(op), Put { attempt, name, bytes: segment.bytes.into(), started: cx.now() });
         replicas.charge_upload_quota(cx, segment.bytes.into());
     }
 
     pub(super) fn on_put(&mut self, cx: &mut Context, replicas: &ReplicaManager, put: Put, outcome: RemoteOutcome) {
+        if outcome.is_err() {
+            self.window = (self.window / 2).max(self.config.block_bytes());
+        } else if cx.now().since(put.started) < FAST_UPLOAD {
+            self.window = (self.window + put.bytes.max(self.config.block_bytes())).min(self.config.window_max());
+        }
         let Some(writer) = self.current(put.attempt) else { return };
         match outcome {
             Ok(_) => writer.uploads.iter_mut().filter(|(segment, _)| segment.name == put.name).for_each(|upload| upload.1 = true),

@@ -22,6 +22,8 @@ const UNCOMMITTED_MAX: usize = 64;
 pub(super) enum State {
     Unclaimed,
     Claiming,
+    /// It serves reads from the manifest that it has found, until the bucket may be written.
+    Waiting,
     Active,
     Committing,
 }
@@ -44,6 +46,16 @@ pub(super) struct Writer {
     flush_at: Option<Instant>,
     pub(super) orphans_at: Instant,
     pub(super) checks_orphans: bool,
+    /// Local retention wants to delete the records below `check_until`. Those below `checked_to` have been read back from the bucket.
+    pub(super) checked_to: Offset,
+    pub(super) check_until: Offset,
+    pub(super) is_checking: bool,
+    /// A segment that is missing or corrupt, for the next claim to drop.
+    pub(super) lost: Option<RemoteSegment>,
+    /// The last range of offsets that neither tier had at the claim.
+    pub(super) gap: Option<Range<Offset>>,
+    /// Why the last attempt has failed.
+    pub(super) error: String,
     /// Since the last commit that made progress.
     pub(super) failures: u32,
     /// For the mutant that counts them.
@@ -67,6 +79,12 @@ impl Writer {
             flush_at: Some(Instant::default()),
             orphans_at,
             checks_orphans: false,
+            checked_to: Offset::ZERO,
+            check_until: Offset::ZERO,
+            is_checking: false,
+            lost: None,
+            gap: None,
+            error: String::new(),
             failures: 0,
             failed_bytes: 0,
             not_before: Instant::default(),
@@ -78,7 +96,21 @@ impl Writer {
         self.not_before = cx.now().after(config.backoff.saturating_mul(1 << self.failures.min(16)).min(config.backoff_max));
         self.failed_bytes += self.uploads.drain(..).map(|(segment, _)| u64::from(segment.bytes)).sum::<u64>();
         (self.attempt, self.state, self.is_loading, self.failures) = (attempt, State::Unclaimed, false, self.failures.saturating_add(1));
+        (self.checked_to, self.check_until, self.is_checking) = (Offset::ZERO, Offset::ZERO, false);
         self.not_before
+    }
+
+    pub(super) fn stop_waiting(&mut self) {
+        if self.state == State::Waiting {
+            self.state = State::Unclaimed;
+        }
+    }
+
+    /// The segment to read back now.
+    pub(super) fn next_check(&self, replicas: &ReplicaManager, id: PartitionId) -> Option<RemoteSegment> {
+        let from = self.checked_to.max(replicas.log(id)?.start());
+        let is_due = self.is_claimed() && !self.is_checking && from < self.check_until;
+        replicas.manifest(id).filter(|_| is_due)?.segments_from(from).next().copied()
     }
 
     pub(super) fn is_claimed(&self) -> bool {

@@ -125,6 +125,9 @@ impl Consumer {
             probe!("consumer: the position is outside of the log");
             return self.reset(part);
         }
+        if data.error_code == ErrorCode::CORRUPT_MESSAGE && state.place == (Place::At { next: from }) && !state.has_records() {
+            return self.corrupt(part);
+        }
         let denied = Event::Refused { error: ErrorCode::TOPIC_AUTHORIZATION_FAILED };
         if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED && !self.events.contains(&denied) {
             self.events.push_back(denied);

@@ -15,6 +15,7 @@ message! {
         offline_log_dirs: Vec<Uuid> = 1..; tag 0,
         cordoned_log_dirs: Option<Vec<Uuid>> = 2..; tag 1,
         klamm_handovers: Vec<KlammHandover> = ..; tag 10030,
+        klamm_generation_token: i64 = ..; tag 10031,
     }
 
     /// A leadership that the controller is about to move. In a heartbeat: its possible successors have all acknowledged records.

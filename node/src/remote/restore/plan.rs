@@ -33,6 +33,8 @@ pub struct Plan {
     pub topics: Vec<Topic>,
     /// What the operator should know before it runs.
     pub warnings: Vec<String>,
+    /// In what the result differs from the source.
+    pub shortfalls: Vec<String>,
     pub(super) groups: SortedMap<String, Positions>,
     pub(super) share_groups: SortedMap<String, SortedMap<TopicPartition, Offset>>,
     pub(super) timeout: Duration,
@@ -70,8 +72,9 @@ impl Plan {
         let (source, catalog) = source::find(&store, options.from, own).await?;
         let topics = select(&catalog, options)?;
         let (groups, share_groups, timeout) = (SortedMap::new(), SortedMap::new(), options.timeout);
+        let (warnings, shortfalls) = (Vec::new(), Vec::new());
         let mut plan =
-            Self { source, cluster: catalog.cluster, time: catalog.time, topics, warnings: Vec::new(), groups, share_groups, timeout };
+            Self { source, cluster: catalog.cluster, time: catalog.time, topics, warnings, shortfalls, groups, share_groups, timeout };
         plan.adopt(&existing)?;
         let effective = plan.create_topics(&mut cluster, true).await?;
         plan.load_manifests(&store).await?;
@@ -132,17 +135,19 @@ impl Plan {
         let load = |at: usize| {
             let (_, source, target, index) = parts[at];
             async move {
-                if let Some(target) = target
-                    && let Some(manifest) = store.manifest(PartitionDir::new(target.id, index)).await?
-                {
-                    return Ok((manifest, true));
-                }
-                Ok((store.manifest(PartitionDir::new(source, index)).await?.unwrap_or(Manifest::empty(Offset::ZERO)), false))
+                let restored = match target {
+                    Some(target) => store.manifest(PartitionDir::new(target.id, index)).await?,
+                    None => None,
+                };
+                Ok((store.manifest(PartitionDir::new(source, index)).await?, restored))
             }
         };
-        for ((at, ..), (manifest, is_done)) in parts.iter().zip(in_parallel(parts.len(), load).await?) {
-            self.topics[*at].manifests.push(manifest);
-            self.topics[*at].done.push(is_done);
+        for ((at, ..), (source, restored)) in parts.iter().zip(in_parallel(parts.len(), load).await?) {
+            let topic = &mut self.topics[*at];
+            let name = topic.partition(topic.done.len());
+            self.shortfalls.extend(topic.shortfall(source.as_ref(), restored.as_ref()).map(|what| format!("{name}: {what}")));
+            topic.done.push(restored.is_some());
+            topic.manifests.push(restored.or(source).unwrap_or(Manifest::empty(Offset::ZERO)));
         }
         Ok(())
     }
@@ -199,6 +204,22 @@ fn has_effect(name: &str, value: &str) -> bool {
 impl Topic {
     pub(super) fn partition(&self, at: usize) -> TopicPartition {
         TopicPartition::new(self.entry.name.as_str(), i32::try_from(at).expect("the catalog counts partitions in 32 bits"))
+    }
+
+    /// `restored` is the manifest of a partition that an earlier run has restored.
+    fn shortfall(&self, source: Option<&Manifest>, restored: Option<&Manifest>) -> Option<String> {
+        let Some(source) = source else {
+            return Some("the source has no manifest, so the partition is empty; it was never uploaded, or objects are missing".to_owned());
+        };
+        if let Some(end) =
+            restored.zip(self.target).map(|(it, target)| it.end_before(target.leader_epoch)).filter(|end| *end < source.end())
+        {
+            return Some(format!(
+                "an earlier restore ended at offset {end}, but the source now ends at {}; delete the topic, and restore it again",
+                source.end()
+            ));
+        }
+        source.gaps(source.end()).next().map(|gap| format!("the source lacks the offsets {} to {}", gap.start, gap.end))
     }
 
     fn adopt(&mut self, existing: &Existing, warnings: &mut Vec<String>) -> Result<(), String> {

@@ -1,19 +1,13 @@
 //! Tiered storage with a wrong or full bucket, with gaps in a log, and with greedy clients.
 
-use super::{EARLIEST, EARLIEST_LOCAL, FIRST_TIME, LAST_TIERED, LATEST, Tiered, block_on, count_files};
+use super::{EARLIEST, EARLIEST_LOCAL, FIRST_TIME, LAST_TIERED, Tiered, block_on, count_files};
 use crate::node::ask;
-use bytes::Bytes;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
-use klamm_core::time::Timestamp;
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use klamm_core::wire::batch::Compression;
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// The only entry of a folder, besides the bucket's marker.
 fn only_folder(dir: &Path) -> PathBuf {
@@ -45,30 +39,6 @@ fn a_topic_that_was_tiered_later_uploads_nothing_to_a_wrong_bucket() {
 }
 
 #[test]
-fn a_gap_after_the_uploaded_records_is_logged_and_deletes_none_of_them() {
-    let mut tiered = Tiered::start("tiered-older-bucket");
-    tiered.run("topic configure t --set remote.storage.enable=false --set remote.log.delete.on.disable=true").unwrap();
-    tiered.run("topic configure t --set remote.storage.enable=true").unwrap();
-    tiered.produce(0..20);
-    tiered.await_only_remote(20);
-    tiered.while_stopped(Signal::TERM, |site| {
-        assert!(Command::new("cp").arg("-a").args([site.path("bucket"), site.path("backup")]).status().unwrap().success());
-    });
-    tiered.produce(20..40);
-    tiered.await_only_remote(40);
-    tiered.while_stopped(Signal::TERM, |site| {
-        std::fs::remove_dir_all(site.path("bucket")).unwrap();
-        std::fs::rename(site.path("backup"), site.path("bucket")).unwrap();
-    });
-
-    tiered.produce(40..50);
-    tiered.await_only_remote(50);
-    tiered.until("the gap is logged", || tiered.node.output().contains("offsets 20 to 40 are neither local nor in the bucket"));
-    let offsets: String = (0..20).chain(40..50).map(|offset| format!("{offset}\n")).collect();
-    assert_eq!(tiered.run("consume t --from-beginning -e -f %o"), Ok(offsets));
-}
-
-#[test]
 fn a_search_by_timestamp_in_a_missing_bucket_ends_at_the_timeout_of_its_request() {
     let mut tiered = Tiered::start("tiered-search-timeout");
     let settings = std::fs::read_to_string(tiered.site.path("server.properties")).unwrap();
@@ -97,6 +67,7 @@ fn a_metadata_repair_keeps_the_objects_of_dropped_topics_and_the_other_topics_wo
         tiered.feed("produce plain", "before\n").unwrap();
     }
     tiered.await_only_remote(2);
+    tiered.await_generations();
     let mut kept = 0;
     tiered.while_stopped(Signal::TERM, |site| {
         // A crash before the commit leaves a second copy of the segment.
@@ -109,6 +80,7 @@ fn a_metadata_repair_keeps_the_objects_of_dropped_topics_and_the_other_topics_wo
         site.run(site.command("repair").args(["--apply", "__cluster_metadata-0"])).unwrap();
     });
 
+    tiered.until("the rolled-back cluster takes the bucket over", || tiered.run("cluster take-over-bucket").is_ok());
     tiered.produce(2..4);
     tiered.feed("produce plain", "after\n").unwrap();
     tiered.await_only_remote(4);
@@ -126,39 +98,6 @@ fn a_metadata_repair_keeps_the_objects_of_dropped_topics_and_the_other_topics_wo
     tiered.until("the folders of both are deleted", || folders() <= 1);
     assert!(kept > 0);
     assert_eq!([count_files(&lost, "/segments/"), tiered.objects("/segments/")], [kept; 2]);
-}
-
-#[test]
-fn a_node_that_starts_from_a_backup_rejects_writes_and_reports_the_newer_catalog() {
-    let mut tiered = Tiered::start("tiered-backup");
-    tiered.produce(0..10);
-    tiered.await_only_remote(10);
-    tiered.while_stopped(Signal::TERM, |site| {
-        assert!(Command::new("cp").arg("-a").args([site.path("data"), site.path("backup")]).status().unwrap().success());
-    });
-    // Each restart raises the epochs.
-    for end in 11..14 {
-        tiered.crash_and_restart();
-        tiered.produce(end - 1..end);
-        tiered.await_only_remote(end);
-    }
-    tiered.while_stopped(Signal::TERM, |site| {
-        std::fs::remove_dir_all(site.path("data")).unwrap();
-        std::fs::rename(site.path("backup"), site.path("data")).unwrap();
-    });
-
-    for text in ["rejecting writes, because the bucket has leader epoch", "a restore would use"] {
-        tiered.until(text, || tiered.node.output().contains(text));
-    }
-    let mut batch = BatchBuilder::new(Compression::None, None);
-    batch.push(Timestamp(0), &Payload::default());
-    let records = Some(Bytes::from(batch.finish(Identity::NONE).pieces().cloned().collect::<Vec<_>>().concat()).into());
-    let partition_data = vec![PartitionProduceData { records, ..Default::default() }];
-    let topic_data = vec![TopicProduceData { name: "t".to_owned(), partition_data, ..Default::default() }];
-    let request = Request::Produce(ProduceRequest { acks: 1, timeout_ms: 30_000, topic_data, ..Default::default() });
-    let Response::Produce(response) = block_on(ask(&tiered.address, 9, request)) else { panic!("wrong response type") };
-    assert_eq!(response.responses[0].partition_responses[0].error_code, ErrorCode::NOT_LEADER_OR_FOLLOWER);
-    assert_eq!(tiered.offset(LATEST), Some(10));
 }
 
 #[test]

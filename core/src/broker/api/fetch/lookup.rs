@@ -109,7 +109,7 @@ impl<'a> Logs<'a> {
         }
         let lookup = match self.replicas.tiered_topic(partition.id) {
             Some(_) if sender.replica.is_none() && request.offset < source.log.start() => {
-                self.look_up_remote(partition, source, request)?
+                Some(self.look_up_remote(partition, source, request)?)
             }
             Some(_) if sender.replica.is_some() && self.can_skip_uploaded(partition, source, request) => {
                 probe!("an empty follower skips the uploaded records");
@@ -143,20 +143,15 @@ impl<'a> Logs<'a> {
                 || self.compare_logs(sender, partition, source, request) != Ok(None))
     }
 
-    /// `None` if the next records are those at the local start.
-    fn look_up_remote(
-        &self,
-        partition: &Partition,
-        source: &ReadSource<'_>,
-        request: &PartitionRequest,
-    ) -> Result<Option<Lookup>, ErrorCode> {
+    fn look_up_remote(&self, partition: &Partition, source: &ReadSource<'_>, request: &PartitionRequest) -> Result<Lookup, ErrorCode> {
         match self.replicas.remote_read(partition.id, source.log, request.offset) {
             RemoteRead::Deleted => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
             // Only the leader reads the bucket.
             _ if source.is_follower => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
-            RemoteRead::Cached(_) => Ok(Some(Lookup::Remote { is_cached: true })),
-            RemoteRead::Pending => Ok(Some(Lookup::Remote { is_cached: false })),
-            RemoteRead::Gap => Ok(None),
+            RemoteRead::Cached(_) => Ok(Lookup::Remote { is_cached: true }),
+            RemoteRead::Pending => Ok(Lookup::Remote { is_cached: false }),
+            // Clients report this error, and do not reset their position.
+            RemoteRead::Gap => Err(ErrorCode::CORRUPT_MESSAGE),
         }
     }
 

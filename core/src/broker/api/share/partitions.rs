@@ -184,7 +184,7 @@ impl SharePartitions {
                 let (from, now) = (read.from, with.cx.now());
                 let fetched = match with.replicas.remote_read(key.id, &leader.log, from) {
                     RemoteRead::Cached(block) => active.acquire(now, &entry.settings, demand, |it| read.acquire_remote(block, it)),
-                    RemoteRead::Gap => active.acquire(now, &entry.settings, demand, |it| read.skip_to(leader.log.start(), it)),
+                    RemoteRead::Gap => return Err(ErrorCode::CORRUPT_MESSAGE),
                     RemoteRead::Pending | RemoteRead::Deleted => Fetched::Nothing,
                 };
                 let next = active.window.next_range(&entry.settings, 1).map_or(from, |(next, _)| next);

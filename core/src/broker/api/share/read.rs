@@ -86,7 +86,7 @@ impl Read {
     }
 
     /// There are no records before `next`.
-    pub(super) fn skip_to(&self, next: Offset, it: Acquirer<'_>) -> (Records, Vec<AcquiredRecords>) {
+    fn skip_to(&self, next: Offset, it: Acquirer<'_>) -> (Records, Vec<AcquiredRecords>) {
         let span = Span { first: self.from, next, bytes: 0, is_deliverable: false };
         (Records::default(), it.window.acquire(it.now, it.settings, it.demand, self.from, &mut std::iter::once(span)))
     }

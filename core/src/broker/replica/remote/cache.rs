@@ -26,8 +26,9 @@ use std::time::Duration;
 const HOLD: Duration = Duration::from_secs(2);
 /// How long it is safe from their reading ahead, if it is within its client's share.
 const LONG_HOLD: Duration = Duration::from_secs(30);
-/// The pause of a partition whose download has failed.
+/// The pause of a partition whose download has failed. It grows while the same download keeps failing.
 const RETRY: Duration = Duration::from_millis(300);
+const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The most blocks to read ahead of a client that has read one block, and of one that keeps reading.
 const AHEAD: [u64; 2] = [2, 64];
 /// Blocks that one request reads ahead. Stores charge for each request, in money and in CPU time.
@@ -166,6 +167,8 @@ pub(super) struct BlockCache {
     downloads: Operations<Vec<(Key, u64)>>,
     /// Partitions that download nothing until their readers are woken.
     paused: SortedMap<PartitionId, Instant>,
+    /// The download of each partition that has failed last, and since when it fails.
+    failing: SortedMap<PartitionId, (Key, Instant)>,
     quota: Quota,
     downloaded_bytes: u64,
 }
@@ -180,6 +183,7 @@ impl BlockCache {
             queue: VecDeque::new(),
             downloads: Operations::default(),
             paused: SortedMap::new(),
+            failing: SortedMap::new(),
             quota: Quota::default(),
             downloaded_bytes: 0,
         }
@@ -315,6 +319,9 @@ impl BlockCache {
                 entry.state = State::Unread(cx.now());
                 self.downloaded_bytes += entry.range.end - entry.range.start;
                 filled = Some(key.id);
+                if self.failing.get(&key.id).is_some_and(|(failing, _)| *failing == key) {
+                    self.failing.remove(&key.id);
+                }
                 continue;
             };
             // Retention may have deleted it meanwhile.
@@ -323,13 +330,22 @@ impl BlockCache {
             }
             self.entries.remove(&key);
             self.used -= charge;
-            self.paused.entry(key.id).or_insert(cx.now().after(RETRY));
+            self.pause(cx.now(), key);
         }
         if let Some(error) = error {
             probe!("a download from the bucket fails");
             cx.report_bucket_error(&error);
         }
         filled
+    }
+
+    /// The pause is a quarter of the time for which the download has failed.
+    fn pause(&mut self, now: Instant, key: Key) {
+        if !self.paused.contains_key(&key.id) {
+            let since = self.failing.get(&key.id).filter(|(failing, _)| *failing == key).map_or(now, |(_, since)| *since);
+            self.failing.insert(key.id, (key, since));
+            self.paused.insert(key.id, now.after((now.since(since) / 4).clamp(RETRY, RETRY_MAX)));
+        }
     }
 
     /// A client has read up to `ahead.start`, and its records are remote up to `ahead.end`.
@@ -468,6 +484,7 @@ impl BlockCache {
     }
 
     pub(super) fn forget(&mut self, id: PartitionId) {
+        self.failing.remove(&id);
         let all = Key { id, is_block: false, base: Offset::ZERO }..=Key { id, is_block: true, base: Offset(i64::MAX) };
         for (key, entry) in self.entries.extract_if(all, |_, _| true).collect::<Vec<_>>() {
             match entry.state {

@@ -88,7 +88,7 @@ pub(crate) enum RemoteRead<'a> {
     Cached(CachedBlock<'a>),
     /// The manifest or the block is not here yet. `request_remote` starts the download.
     Pending,
-    /// The records up to the local start were lost before their upload.
+    /// The records are in neither tier. They are not skipped until an operator moves the log start past them.
     Gap,
 }
 
@@ -226,20 +226,17 @@ impl ReplicaManager {
         self.table.get_mut(id);
     }
 
-    /// The segment with the first remote record at or after `offset` that is not local.
-    fn remote_segment(&self, id: PartitionId, log: &Log, offset: Offset) -> Option<&RemoteSegment> {
-        self.manifest(id)?.segments_from(offset).next().filter(|segment| segment.base < log.start())
+    fn remote_segment(&self, id: PartitionId, offset: Offset) -> Option<&RemoteSegment> {
+        self.manifest(id)?.segments_from(offset).next().filter(|segment| segment.base <= offset)
     }
 
     /// `offset` is below the start of a leader's `log`.
     pub(crate) fn remote_read(&self, id: PartitionId, log: &Log, offset: Offset) -> RemoteRead<'_> {
-        match (self.log_start(id, log), self.remote_segment(id, log, offset)) {
+        match (self.log_start(id, log), self.remote_segment(id, offset)) {
             (start, _) if offset < start.unwrap_or_default() => RemoteRead::Deleted,
             (None, _) => RemoteRead::Pending,
             (Some(_), None) => RemoteRead::Gap,
-            (Some(_), Some(segment)) => {
-                self.remote.cache.block(id, offset.max(segment.base)).map_or(RemoteRead::Pending, RemoteRead::Cached)
-            }
+            (Some(_), Some(_)) => self.remote.cache.block(id, offset).map_or(RemoteRead::Pending, RemoteRead::Cached),
         }
     }
 
@@ -247,8 +244,8 @@ impl ReplicaManager {
     /// Returns whether they are cached or on their way.
     pub(crate) fn request_remote(&mut self, cx: &mut Context, id: PartitionId, offset: Offset) -> bool {
         let log = self.log(id).filter(|log| self.log_start(id, log).is_some_and(|start| (start..log.start()).contains(&offset)));
-        let Some(segment) = log.and_then(|log| self.remote_segment(id, log, offset)).copied() else { return false };
-        self.remote.cache.request(cx, (id, self.remote.logs[&id].dir), &segment, offset.max(segment.base));
+        let Some(segment) = log.and_then(|_| self.remote_segment(id, offset)).copied() else { return false };
+        self.remote.cache.request(cx, (id, self.remote.logs[&id].dir), &segment, offset);
         self.remote.schedule_recheck(cx);
         !self.remote.cache.is_paused(id)
     }

@@ -117,6 +117,11 @@ impl ReplicaManager {
         let Some(remote) = self.remote_log(id).filter(|_| from >= start) else { return Next::Skip(start) };
         let is_match = |segment: &&RemoteSegment| segment.max_timestamp >= time;
         let found = remote.manifest.segments_from(from).take_while(|segment| segment.base < log.start()).find(is_match);
+        // The match may have been among lost records.
+        if remote.manifest.gaps(found.map_or(log.start(), |segment| segment.base)).any(|gap| gap.end > from) {
+            self.finish_search(search, Err(StoreFault::Gone));
+            return Next::Submitted;
+        }
         let Some(&segment) = found else { return Next::Skip(log.start()) };
         let (from, dir) = (from.max(segment.base), remote.dir);
         if let Some(block) = self.remote.cache.block(id, from) {

@@ -1,0 +1,57 @@
+//! Reads back the segments whose local records are about to be deleted, and uploads them again if they are missing or corrupt.
+
+use super::{Attempt, Tiering, retention};
+use crate::broker::context::Context;
+use crate::broker::replica::ReplicaManager;
+use crate::probe;
+use crate::remote::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment};
+
+impl Tiering {
+    pub(super) fn start_checks(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
+        while self.has_room_for_transfer()
+            && let Some(id) = self.check_queue.pop()
+        {
+            let Some(writer) = self.writers.get_mut(&id) else { continue };
+            let Some(segment) = writer.next_check(replicas, id) else { continue };
+            writer.is_checking = true;
+            let op = RemoteOp::Check { key: writer.dir.segment(segment.name), segment };
+            self.checks.insert(cx.remote(op), (Attempt { id, number: writer.attempt }, segment));
+        }
+    }
+
+    pub(super) fn on_checked(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        (attempt, segment): (Attempt, RemoteSegment),
+        outcome: RemoteOutcome,
+    ) {
+        let (id, may_write) = (attempt.id, self.owner.may_write(cx));
+        let Some(writer) = self.current(attempt) else { return };
+        let key = writer.dir.segment(segment.name);
+        writer.is_checking = false;
+        let defect = match outcome {
+            Ok(RemoteReply::Checked(verdict)) => verdict.err(),
+            Ok(other) => unreachable!("a check was completed with {other:?}"),
+            Err(fault @ RemoteFault::NotFound) => Some(fault.to_string()),
+            Err(fault) => {
+                // The next task interval repeats it.
+                writer.check_until = writer.checked_to;
+                return cx.report_bucket_error(&format!("cannot read back {key}: {fault}"));
+            }
+        };
+        let Some(defect) = defect else {
+            writer.checked_to = segment.end;
+            if may_write {
+                retention::delete_local(cx, replicas, id, writer);
+            }
+            return;
+        };
+        // Retention may have deleted it meanwhile.
+        if replicas.manifest(id).is_some_and(|manifest| manifest.lists(segment.name)) {
+            probe!("a segment is found missing or corrupt before its local records are deleted");
+            writer.lost = Some(segment);
+            self.fail(cx, replicas, id, &format!("cannot read back {key}: {defect}"));
+        }
+    }
+}
