@@ -10,14 +10,13 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import wire
 
 from .acls import Cases, acl_filter, creation
 from .server import ADMIN, BROKER, HOST, CheckError, password
 
-T = TypeVar("T")
 # A request or response, with Kafka's field names.
 Body = dict[str, Any]
 CLOSED, NO_RESPONSE = "connection closed", "no response"
@@ -28,11 +27,11 @@ def schemas() -> wire.Schemas:
     return wire.Schemas(wire.kafka_jars())
 
 
-def attempt(exchange: Callable[[], T]) -> T | str:
+def attempt[T](exchange: Callable[[], T]) -> T | str:
     """The result of an exchange with the node, or how the connection failed."""
     try:
         return exchange()
-    except (wire.Closed, ConnectionError):
+    except wire.Closed, ConnectionError:
         return CLOSED
     except TimeoutError:
         return NO_RESPONSE
@@ -46,7 +45,7 @@ def error_codes(value: object) -> set[int]:
     return {code for item in value for code in error_codes(item)} if isinstance(value, list) else set()
 
 
-def poll(ask: Callable[[], T], is_done: Callable[[T], object], seconds: float = 20) -> T:
+def poll[T](ask: Callable[[], T], is_done: Callable[[T], object], seconds: float = 20) -> T:
     """The first result that `is_done` accepts, or the last one."""
     deadline = time.monotonic() + seconds
     while not is_done(result := ask()) and time.monotonic() < deadline:

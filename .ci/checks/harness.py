@@ -12,7 +12,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import crc32c
 
@@ -20,7 +20,6 @@ import nodes
 import records
 import wire
 
-T = TypeVar("T")
 # A request or response, with Kafka's field names.
 Body = dict[str, Any]
 Settings = Mapping[str, object]
@@ -43,7 +42,7 @@ class NotYetError(Exception):
 TRANSIENT = (NotYetError, OSError, wire.Closed)
 
 
-def retry(what: str, attempt: Callable[[], T], seconds: float = 60) -> T:
+def retry[T](what: str, attempt: Callable[[], T], seconds: float = 60) -> T:
     """Calls `attempt` until it raises no transient error."""
     deadline = time.monotonic() + seconds
     while True:

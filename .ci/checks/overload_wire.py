@@ -41,7 +41,7 @@ class Request:
     version: int
     frame: bytes
 
-    def renamed(self, old: str, new: str) -> "Request":
+    def renamed(self, old: str, new: str) -> Request:
         """A copy with one string replaced by another of the same length."""
         return Request(self.api, self.version, self.frame.replace(old.encode(), new.encode(), 1))
 

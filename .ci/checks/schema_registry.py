@@ -3,8 +3,7 @@
 A schema version is registered and used while each node in turn is down. Then all nodes and the registry are killed. The restarted registry
 must load the same versions, ids and compatibility rule from its topic, and every record must decode.
 
-Installs the registry and the serializer's dependencies in the CI cache. The registry needs Java 21 or later, which micromamba
-installs if the machine has none.
+Installs the registry and the serializer's dependencies in the CI cache.
 """
 
 import contextlib
@@ -29,7 +28,7 @@ from deploy_common import background, expect, get, run
 from harness import CheckError, Cluster, require, retry
 
 VERSION = "3.3.3"
-AVRO = (f"confluent-kafka[avro]=={importlib.metadata.version('confluent-kafka')}", "fastavro==1.15.0")
+AVRO = (f"confluent-kafka[avro]=={importlib.metadata.version('confluent-kafka')}", "fastavro==1.16.0")
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "klamm-ci"
 HTTP, MANAGEMENT = 50, 51
 JOURNAL, TOPIC, SUBJECT = "kafkasql-journal", "orders", "orders-value"
@@ -38,24 +37,6 @@ RECORDS_PER_VERSION = 100
 CONFLICT = 409
 # A node logs `closed: …` as a warning for a request that it does not support or cannot parse.
 SUSPICIOUS = re.compile(r" ERROR | WARN .*closed: |unsupported|panicked")
-
-
-def find_java() -> Path:
-    """The first Java 21 or later in JAVA_HOME, on the PATH or in /usr/lib/jvm, or else conda-forge's."""
-    homes = [Path(home) for home in [os.environ.get("JAVA_HOME")] if home]
-    homes += [Path(java).resolve().parents[1] for java in [shutil.which("java")] if java]
-    for home in [*homes, *sorted(Path("/usr/lib/jvm").glob("*"))]:
-        with contextlib.suppress(OSError):
-            version = re.search(r'^JAVA_VERSION="(\d+)', (home / "release").read_text(), re.MULTILINE)
-            if version and int(version[1]) >= 21:
-                return home / "bin/java"
-    java = CACHE / "java-21/bin/java"
-    if not java.exists():
-        expect(
-            bool(shutil.which("micromamba")), f"Apicurio Registry {VERSION} needs Java 21 or later: set JAVA_HOME, or install micromamba"
-        )
-        subprocess.run(["micromamba", "create", "-qy", "-p", java.parents[1], "-c", "conda-forge", "openjdk=21"], check=True)
-    return java
 
 
 def install() -> Path:
@@ -78,7 +59,7 @@ def install() -> Path:
 
 
 @contextlib.contextmanager
-def registry(java: Path, jar: Path, cluster: Cluster, folder: Path) -> Iterator[None]:
+def registry(jar: Path, cluster: Cluster, folder: Path) -> Iterator[None]:
     """A registry process that has loaded its topic. Leaving the `with` block kills it."""
     properties = {
         "apicurio.storage.kind": "kafkasql",
@@ -94,7 +75,7 @@ def registry(java: Path, jar: Path, cluster: Cluster, folder: Path) -> Iterator[
         "quarkus.management.port": cluster.port + MANAGEMENT,
     }
     options = ["-Xmx512M", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", *(f"-D{key}={value}" for key, value in properties.items())]
-    with background([java, *options, "-jar", jar], folder / "registry.log") as process:
+    with background(["java", *options, "-jar", jar], folder / "registry.log") as process:
 
         def ready() -> None:
             expect(process.poll() is None, f"the registry exited with code {process.returncode}, see registry.log")
@@ -185,10 +166,10 @@ def main() -> None:
     args = parser.parse_args()
 
     with harness.workspace() as folder, Cluster(args.klamm, folder, args.port, {"offsets.topic.num.partitions": 3}) as cluster:
-        java, jar, orders = find_java(), install(), Orders(cluster)
+        jar, orders = install(), Orders(cluster)
         cluster.start_brokers()
         cluster.create(TOPIC, harness.SPREAD)
-        with registry(java, jar, cluster, folder):
+        with registry(jar, cluster, folder):
             orders.client().set_compatibility(level="BACKWARD")
             orders.write_next_version()
             orders.check_registry()
@@ -201,7 +182,7 @@ def main() -> None:
             orders.check_registry()
         cluster.crash()
         cluster.start_brokers()
-        with registry(java, jar, cluster, folder):
+        with registry(jar, cluster, folder):
             orders.check_registry()
             orders.write_next_version()
             orders.check_records()

@@ -168,7 +168,7 @@ class Migration(SecureCluster):
                 # With TLS 1.3, a client learns that its certificate was rejected only when it reads.
                 connection.ask("ApiVersions", 0)
                 return connection.certificate
-        except (ssl.SSLError, wire.Closed, BrokenPipeError, ConnectionResetError):
+        except ssl.SSLError, wire.Closed, BrokenPipeError, ConnectionResetError:
             return None
 
 

@@ -33,7 +33,7 @@ class Record(NamedTuple):
     checksum: int
 
     @classmethod
-    def of(cls, message: Message) -> "Record":
+    def of(cls, message: Message) -> Record:
         return cls(message.partition() or 0, message.offset() or 0, message.timestamp()[1], crc32c.crc32c(message.value() or b""))
 
 

@@ -8,7 +8,7 @@
   <packaging>pom</packaging>
   <properties>
     <kafka.version>4.3.1</kafka.version>
-    <log4j.version>2.25.1</log4j.version>
+    <log4j.version>2.26.1</log4j.version>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencies>

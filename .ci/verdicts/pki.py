@@ -42,9 +42,9 @@ CPS=http://example.org
 class Certificate:
     path: Path
     key: Path
-    issuer: "Certificate | None"
+    issuer: Certificate | None
 
-    def chain(self) -> list["Certificate"]:
+    def chain(self) -> list[Certificate]:
         """This certificate and its intermediates."""
         return [self, *(self.issuer.chain() if self.issuer and self.issuer.issuer else [])]
 

@@ -3,7 +3,7 @@
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 
-/// The generator handed to everything that needs chance. Bring `rand::Rng` into scope to draw.
+/// The generator handed to everything that needs chance. Bring `rand::RngExt` into scope to draw.
 pub type Rng = ChaCha8Rng;
 
 /// The stream named `concern` of the run that `seed` names: a new concern does not shift the draws of the others.
@@ -19,7 +19,7 @@ pub fn stream(seed: u64, concern: &str) -> Rng {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::Rng as _;
+    use rand::RngExt as _;
 
     #[test]
     fn streams_repeat_and_differ() {

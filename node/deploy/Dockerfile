@@ -1,5 +1,5 @@
 # From the repository's root: docker build -f node/deploy/Dockerfile --build-arg KLAMM_COMMIT=$(git rev-parse --short HEAD) -t klamm .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # For `klamm --version`, because the build context has no .git.

@@ -1,5 +1,5 @@
 # From the repository's root: docker build -f sim/deploy/Dockerfile --build-arg KLAMM_COMMIT=$(git rev-parse --short HEAD) -t klamm-sim .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 ARG KLAMM_COMMIT

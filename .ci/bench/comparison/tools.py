@@ -9,7 +9,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "klamm-ci"
-MATPLOTLIB = "matplotlib==3.10.7"
+MATPLOTLIB = "matplotlib==3.11.2"
 
 
 def compiled(name: str, *libraries: str) -> Path:

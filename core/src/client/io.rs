@@ -55,7 +55,7 @@ impl Backoff {
     /// How long to wait after `failures` failures in a row (at least one).
     #[must_use]
     pub fn after(self, failures: u32, rng: &mut crate::rng::Rng) -> Duration {
-        use rand::Rng as _;
+        use rand::RngExt as _;
         let doubled = self.first.saturating_mul(1 << failures.saturating_sub(1).min(20));
         doubled.min(self.most).mul_f64(rng.random_range(0.8..1.2))
     }

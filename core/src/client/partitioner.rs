@@ -2,7 +2,7 @@
 //!
 //! There is one partitioner per topic. A record's partition is chosen once and kept across retries.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::id::PartitionIndex;
 use crate::rng::Rng;
@@ -14,13 +14,12 @@ pub fn murmur2(key: &[u8]) -> u32 {
     const M: u32 = 0x5bd1_e995;
     let length = u32::try_from(key.len()).expect("a key is shorter than 2 GiB");
     let mut h = SEED ^ length;
-    let mut words = key.chunks_exact(4);
-    for word in &mut words {
-        let mut k = u32::from_le_bytes(word.try_into().expect("chunks of four")).wrapping_mul(M);
+    let (words, tail) = key.as_chunks::<4>();
+    for word in words {
+        let mut k = u32::from_le_bytes(*word).wrapping_mul(M);
         k ^= k >> 24;
         h = h.wrapping_mul(M) ^ k.wrapping_mul(M);
     }
-    let tail = words.remainder();
     if !tail.is_empty() {
         for (i, byte) in tail.iter().enumerate() {
             h ^= u32::from(*byte) << (8 * i);

@@ -2,7 +2,7 @@
 
 use super::{SortedMap, SortedSet};
 use crate::rng::{self, Rng};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Bound;

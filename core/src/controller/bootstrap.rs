@@ -7,7 +7,7 @@ use crate::config::BrokerConfig;
 use crate::id::{BrokerId, Offset, ProducerId, Uuid};
 use crate::wire::api::allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
 use crate::wire::records::metadata::{BrokerEndpoint, BrokerFeature, FeatureLevelRecord, ProducerIdsRecord, RegisterBrokerRecord};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// The metadata level that klamm's records have: Kafka's 4.3-IV0.
 pub const METADATA_VERSION: i16 = 30;

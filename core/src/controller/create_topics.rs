@@ -18,7 +18,7 @@ use crate::wire::api::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
 };
 use crate::wire::records::metadata::{ConfigRecord, PartitionRecord, TopicRecord};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeMap;
 
 /// New partitions that one request may ask for (Kafka's `MAX_PARTITIONS_PER_BATCH`).

@@ -79,7 +79,7 @@ fn assign(draft: &mut Draft<'_>, teller: &Teller, dir: Uuid, id: PartitionId) ->
         let is_needed = partition.leader == Some(broker) && partition.needs(broker, min) && !mutant!(GivenUpInNeed);
         let led_by_another = Target { election: Election::Another, ..Target::of(partition) };
         // Until it reports a new log, the old one may turn out to be the longest.
-        let emptied = Some(broker).filter(|_| !teller.kept.contains(&id) || mutant!(WrittenOffForGood));
+        let emptied = (!teller.kept.contains(&id) || mutant!(WrittenOffForGood)).then_some(broker);
         let given_up = Target { moved: Some((broker, directory::LOST)), lost: Some(broker), emptied, election, ..Target::of(partition) };
         let given_up = given_up.without(broker);
         if is_needed && draft.change(id, led_by_another) {

@@ -14,7 +14,7 @@ use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::mutant;
 use crate::rng::Rng;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// A broker that may be given a replica, and its rack.
 type Candidate<'a> = (BrokerId, Option<&'a str>);

@@ -11,7 +11,7 @@ use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::remote::generation::Generations;
 use crate::wire::records::metadata::{ConfigRecord, PartitionChangeRecord};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// Announced in the registration of a broker that has a bucket, followed by a checksum of its URL. It is never finalized.
 const BUCKET_FEATURE: &str = "klamm.bucket.";

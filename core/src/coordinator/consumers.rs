@@ -18,7 +18,7 @@ use crate::wire::api::consumer_group_describe as describe;
 use crate::wire::api::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -18,7 +18,7 @@ use crate::time::Now;
 use crate::wire::api::join_group::JoinGroupRequest;
 use crate::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use crate::wire::records::consumer::ConsumerProtocolSubscription;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// Metadata of a classic member of a consumer group. Kafka does not write a larger record with its default `message.max.bytes`.
 const SUBSCRIPTION_BYTES_MAX: usize = 1 << 20;

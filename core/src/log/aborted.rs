@@ -23,7 +23,7 @@ pub fn index_path(folder: &str, base: Offset) -> String {
 /// The entries of an index file whose markers are at or above `offset`.
 #[must_use]
 pub fn entries_from(index: &[u8], offset: Offset) -> Bytes {
-    index.chunks_exact(ENTRY_BYTES).filter(|entry| get_entry(&mut &entry[..]).last >= offset).flatten().copied().collect()
+    index.as_chunks::<ENTRY_BYTES>().0.iter().filter(|entry| get_entry(&mut &entry[..]).last >= offset).flatten().copied().collect()
 }
 
 /// An aborted transaction in one partition.
@@ -178,7 +178,7 @@ impl Aborted {
         if contents.len() != self.files.len() || self.files.iter().zip(contents).any(|(file, bytes)| crc32c::crc32c(bytes) != file.crc) {
             return false;
         }
-        let sealed = contents.iter().flat_map(|bytes| bytes.chunks_exact(ENTRY_BYTES)).map(|mut entry| get_entry(&mut entry));
+        let sealed = contents.iter().flat_map(|bytes| bytes.as_chunks::<ENTRY_BYTES>().0).map(|entry| get_entry(&mut &entry[..]));
         self.entries = sealed.chain(self.entries.range(self.position(self.sealed_end())..).copied()).collect();
         self.is_legacy = false;
         true
@@ -207,12 +207,12 @@ impl Aborted {
         let count = usize::try_from(bytes.try_get_u64().ok()?).ok()?;
         let (files, entries) = bytes.split_at_checked(count.checked_mul(FILE_BYTES)?)?;
         let file = |mut bytes: &[u8]| IndexFile { base: Offset(bytes.get_i64()), end: Offset(bytes.get_i64()), crc: bytes.get_u32() };
-        let mut files = files.chunks_exact(FILE_BYTES).map(file).peekable();
+        let mut files = files.as_chunks::<FILE_BYTES>().0.iter().map(|entry| file(entry)).peekable();
         let is_legacy = files.next_if_eq(&VERSION_6).is_none();
         entries.len().is_multiple_of(ENTRY_BYTES).then(|| Self {
             is_legacy,
             files: files.collect(),
-            entries: entries.chunks_exact(ENTRY_BYTES).map(|mut entry| get_entry(&mut entry)).collect(),
+            entries: entries.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| get_entry(&mut &entry[..])).collect(),
         })
     }
 }

@@ -151,7 +151,8 @@ impl Transactions {
         let count = usize::try_from(bytes.try_get_u64().ok()?).ok()?;
         let (entries, aborted) = bytes.split_at_checked(count.checked_mul(ENTRY_BYTES)?)?;
         let mut transactions = Self { aborted: Aborted::decode(aborted)?, ..Self::default() };
-        for mut bytes in entries.chunks_exact(ENTRY_BYTES) {
+        for entry in entries.as_chunks::<ENTRY_BYTES>().0 {
+            let mut bytes = &entry[..];
             let (producer, open) = (ProducerId(bytes.get_i64()), Some(Offset(bytes.get_i64())).filter(|first| first.0 >= 0));
             transactions.producers.insert(producer, Entry { open, coordinator_epoch: bytes.get_i32(), since: Timestamp(bytes.get_i64()) });
             transactions.open.extend(open.map(|first| (first, producer)));

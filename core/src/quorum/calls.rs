@@ -10,7 +10,7 @@ use crate::protocol::Request;
 use crate::quorum::io::Action;
 use crate::time::Instant;
 use crate::wire::api::{begin_quorum_epoch as begin, end_quorum_epoch as end, vote};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::time::Duration;
 
 /// The first wait after a failure; it doubles up to `backoff_max`.

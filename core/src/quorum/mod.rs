@@ -51,7 +51,7 @@ use crate::net::Address;
 use crate::rng::Rng;
 use crate::time::Instant;
 use calls::{Called, Pace};
-use rand::Rng as _;
+use rand::RngExt as _;
 use role::{Follower, Known, Role, Unattached};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

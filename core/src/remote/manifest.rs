@@ -347,7 +347,7 @@ impl Manifest {
         {
             return Err("its fields contradict each other".to_owned());
         }
-        let segments: VecDeque<_> = entries.chunks_exact(ENTRY_BYTES).map(RemoteSegment::decode).collect();
+        let segments: VecDeque<_> = entries.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| RemoteSegment::decode(entry)).collect();
         Ok(Self { header, bytes: segments.iter().map(|segment| u64::from(segment.bytes)).sum(), segments })
     }
 }

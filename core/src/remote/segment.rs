@@ -49,12 +49,12 @@ impl Index {
         let count = content.try_get_u32().map_err(|_| "it is incomplete")? as usize;
         let (entries, aborted) = content.split_at_checked(count.saturating_mul(BLOCK_ENTRY)).ok_or("it is incomplete")?;
         let (mut offset, mut position) = (segment.base, 0);
-        let block = |mut entry: &[u8]| {
+        let mut block = |mut entry: &[u8]| {
             let (offsets, bytes) = (offset..Offset(entry.get_i64()), position..position + u64::from(entry.get_u32()));
             (offset, position) = (offsets.end, bytes.end);
             Block { offsets, bytes, max_timestamp: Timestamp(entry.get_i64()), crc: entry.get_u32() }
         };
-        let blocks: Vec<Block> = entries.chunks_exact(BLOCK_ENTRY).map(block).collect();
+        let blocks: Vec<Block> = entries.as_chunks::<BLOCK_ENTRY>().0.iter().map(|entry| block(entry)).collect();
         if position != u64::from(segment.bytes) || offset < segment.end || blocks.iter().any(|block| block.offsets.is_empty()) {
             return Err("it does not match the manifest".to_owned());
         }
@@ -64,7 +64,7 @@ impl Index {
             last: Offset(entry.get_i64()),
             stable: Offset::UNKNOWN,
         };
-        Ok(Self { blocks, aborted: aborted.chunks_exact(ABORTED_ENTRY).map(txn).collect() })
+        Ok(Self { blocks, aborted: aborted.as_chunks::<ABORTED_ENTRY>().0.iter().map(|entry| txn(entry)).collect() })
     }
 
     /// The blocks that end after `offset`.

@@ -10,7 +10,7 @@ use crate::time::Timestamp;
 use crate::wire::batch::{Batch, Compression};
 use crate::wire::record::{BatchBuilder, Identity, Payload};
 use bytes::{Bytes, BytesMut};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 

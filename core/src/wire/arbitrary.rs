@@ -1,7 +1,7 @@
 //! Random values of every type that a `message!` table can hold, for tests.
 
 use bytes::Bytes;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 

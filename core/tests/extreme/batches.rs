@@ -8,7 +8,7 @@ use klamm_core::wire::batch::{self, BatchHeader, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::structure::PLAIN_BYTES_MAX;
 use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::io::Write as _;
 
 /// The most copies of a batch in one request.

@@ -9,7 +9,7 @@ use klamm_core::rng::{self, Rng};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::produce::ProduceRequest;
 use klamm_core::wire::value::Float64;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// Entries and bytes of one request. Small enough for an unoptimized build; their product is a gigabyte and more.
 const ENTRIES: usize = 6_000;

@@ -6,7 +6,7 @@ use klamm_core::protocol::Response;
 use klamm_core::rng::Rng;
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use klamm_jepsen::history::{Acknowledged, Action, Key, Mop, Offset, Op, Process, Stage, Value};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeSet;
 
 pub(super) const GROUP: &str = "jepsen-share";

@@ -1,7 +1,7 @@
 //! The keys in use: some hotter than others, each retired for a fresh one after its share of sends. Draws whole numbers only,
 //! so that a seed means the same on every machine.
 
-use rand::Rng;
+use rand::{Rng, RngExt as _};
 
 use crate::history::{Key, Value};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::Rng;
+use rand::{Rng, RngExt as _};
 
 use super::keys::KeyPool;
 use super::unseen::Unseen;

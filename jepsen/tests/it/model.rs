@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use klamm_jepsen::history::{Action, Completion, History, Key, Micro, Mop, Offset, Polled, Process, Record, Recorder, Value};
 use klamm_jepsen::workload::{Options, Workload};
-use rand::Rng;
+use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 

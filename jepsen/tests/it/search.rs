@@ -6,7 +6,7 @@ use klamm_jepsen::check::{Kind, Options, check};
 use klamm_jepsen::edn::write_edn_line;
 use klamm_jepsen::history::{Action, History, Key, Mop, Offset, Op, Polled, Process, Record, Stage, Value};
 use porcupine_rs::{Model, Operation, check_operations};
-use rand::Rng;
+use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 

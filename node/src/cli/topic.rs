@@ -267,7 +267,7 @@ async fn grow(admin: &mut Admin, name: String, count: i32, allows_internal: bool
 async fn contents(admin: &mut Admin, name: &str) -> Result<String, String> {
     let parts = offsets::partitions(admin, name).await?;
     let (starts, ends) = offsets::known_bounds(admin, &parts).await?;
-    let count = Some(offsets::distance(&starts, &ends)).filter(|_| starts.len() == parts.len() && ends.len() == parts.len());
+    let count = (starts.len() == parts.len() && ends.len() == parts.len()).then_some(offsets::distance(&starts, &ends));
     Ok(format!("{name}: this deletes {} in {} partition(s)", records(count), parts.len()))
 }
 

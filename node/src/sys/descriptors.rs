@@ -83,7 +83,7 @@ impl Connections {
         let limit = self.limit.load(Relaxed);
         let shares = Shares::of(limit);
         let max = if is_node { shares.connections } else { shares.clients };
-        match self.open.fetch_update(Relaxed, Relaxed, |open| (open < max).then_some(open + 1)) {
+        match self.open.try_update(Relaxed, Relaxed, |open| (open < max).then_some(open + 1)) {
             Ok(open) => {
                 self.is_logged.fetch_and(open > shares.clients / 2, Relaxed);
                 return Some(Slot(self));

@@ -1,6 +1,6 @@
 //! The random decisions of one step.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::cell::RefCell;
 use std::ops::RangeInclusive;

@@ -64,8 +64,8 @@ fn check_files(log: &Log, from: Offset, disk: &Disk) -> Verdict {
         return Err(format!("no producer snapshot at the log end offset {}", log.end()));
     }
     let indexes = log.segments().all().iter().filter_map(|segment| disk.content(&index_path(log.name(), segment.base)));
-    let marker = |entry: &[u8]| entry[MARKER_AT..].first_chunk().map(|bytes| Offset(i64::from_be_bytes(*bytes)));
-    let listed = indexes.flat_map(|bytes| bytes.chunks_exact(ENTRY_BYTES).filter_map(marker).collect::<Vec<_>>());
+    let marker = |entry: &[u8; ENTRY_BYTES]| entry[MARKER_AT..].first_chunk().map(|bytes| Offset(i64::from_be_bytes(*bytes)));
+    let listed = indexes.flat_map(|bytes| bytes.as_chunks::<ENTRY_BYTES>().0.iter().filter_map(marker).collect::<Vec<_>>());
     let listed: SortedSet<Offset> = listed.filter(|marker| *marker >= from).collect();
     let aborted = log.producers().transactions().aborted().iter().map(|aborted| aborted.last);
     let aborted: SortedSet<Offset> = aborted.filter(|marker| *marker >= from).collect();

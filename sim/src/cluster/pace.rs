@@ -2,7 +2,7 @@
 
 use crate::world::chance::{Chance, Matter};
 use crate::world::disk::{Cost, Pace};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::future::Future;

@@ -113,7 +113,7 @@ impl<V> ByOffset<V> {
 mod tests {
     use super::*;
     use klamm_core::collections::SortedMap;
-    use rand::Rng as _;
+    use rand::RngExt as _;
 
     #[test]
     fn it_counts_as_a_binary_search_does() {

@@ -64,12 +64,12 @@ pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
         memory_bytes: *pick(rng, &[8_000, 200_000, 16 << 20]),
         upload_ms: *pick(rng, &[500, 2_000, 5_000]),
         local: *pick(rng, &[Retention::Ms(1_000), Retention::Ms(3_000), Retention::Bytes(0), Retention::Bytes(3_000)]),
-        enabled_at: Some(rng.random_range(SECOND..LOAD / 2)).filter(|_| rng.random_ratio(1, 4)),
+        enabled_at: rng.random_ratio(1, 4).then(|| rng.random_range(SECOND..LOAD / 2)),
         latency: *pick(rng, &[2 * MS, 20 * MS, 100 * MS]),
         faults: *pick(rng, &[0, 2, 10, 20]),
-        outage: Some((outage, outage + rng.random_range(SECOND..10 * SECOND))).filter(|_| rng.random_bool(0.5)),
-        lost_at: Some(rng.random_range(2 * SECOND..LOAD)).filter(|_| rng.random_ratio(2, 3)),
-        swap: Some((swap, swap + mistakes.random_range(4 * SECOND..10 * SECOND), wrong)).filter(|_| mistakes.random_bool(0.5)),
+        outage: rng.random_bool(0.5).then(|| (outage, outage + rng.random_range(SECOND..10 * SECOND))),
+        lost_at: rng.random_ratio(2, 3).then(|| rng.random_range(2 * SECOND..LOAD)),
+        swap: mistakes.random_bool(0.5).then(|| (swap, swap + mistakes.random_range(4 * SECOND..10 * SECOND), wrong)),
         damaged_at: Some(mistakes.random_range(0..LOAD)),
     })
 }

@@ -109,7 +109,7 @@ impl Outcome {
         if violations.is_empty() {
             let mut allow: BTreeSet<check::Kind> = is_unread.then_some(check::Kind::Unseen).into_iter().collect();
             // Nor does anybody say then how much of a log is deleted.
-            allow.extend(Some(check::Kind::LostWrite).filter(|_| is_unread && book.gone.may_delete()));
+            allow.extend((is_unread && book.gone.may_delete()).then_some(check::Kind::LostWrite));
             let judged = without_gone(&history, &book.gone);
             let mut found = judge(&judged, &book.group_processes, allow);
             found.extend(judge_reads(&side.recorder.finish(), may_lose_unsynced));

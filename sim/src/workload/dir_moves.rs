@@ -77,7 +77,7 @@ impl DirMoves {
 
 impl Task for DirMoves {
     fn next(&self) -> Option<Instant> {
-        Some(self.next).filter(|_| !self.book.borrow().draining)
+        (!self.book.borrow().draining).then_some(self.next)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {

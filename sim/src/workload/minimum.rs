@@ -59,7 +59,7 @@ impl Minimum {
 
 impl Task for Minimum {
     fn next(&self) -> Option<Instant> {
-        Some(self.tides.last().map_or(self.next, |(at, _)| self.next.min(*at))).filter(|_| !self.book.borrow().draining)
+        (!self.book.borrow().draining).then_some(self.tides.last().map_or(self.next, |(at, _)| self.next.min(*at)))
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {

@@ -95,7 +95,7 @@ fn is_wrong(error: ErrorCode) -> bool {
 
 impl Task for Moves {
     fn next(&self) -> Option<Instant> {
-        Some(self.next).filter(|_| !self.book.borrow().draining)
+        (!self.book.borrow().draining).then_some(self.next)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {
@@ -125,7 +125,7 @@ impl Task for Moves {
             }
             act => {
                 let asked = vec![TopicPartitions { topic: name, partitions: vec![partition_index] }];
-                let topic_partitions = Some(asked).filter(|_| act == 6);
+                let topic_partitions = (act == 6).then_some(asked);
                 line.ask(now, 2, Request::ElectLeaders(ElectLeadersRequest { election_type: 0, topic_partitions, timeout_ms: 5_000 }));
             }
         }

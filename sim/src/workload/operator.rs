@@ -99,7 +99,7 @@ fn alter((resource_type, resource): (i8, &str), name: &str, value: Option<&str>)
 
 impl Task for Operator {
     fn next(&self) -> Option<Instant> {
-        Some(self.next).filter(|_| !self.book.borrow().draining)
+        (!self.book.borrow().draining).then_some(self.next)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {

@@ -167,7 +167,7 @@ fn request(now: Now, id: ProducerId, sent: Sent) -> ProduceRequest {
 
 impl Task for Sequences {
     fn next(&self) -> Option<Instant> {
-        Some(self.next).filter(|_| !self.book.borrow().draining)
+        (!self.book.borrow().draining).then_some(self.next)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {

@@ -111,7 +111,7 @@ impl SessionReader {
 
 impl Task for SessionReader {
     fn next(&self) -> Option<Instant> {
-        Some(self.next).filter(|_| !self.book.borrow().draining)
+        (!self.book.borrow().draining).then_some(self.next)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {

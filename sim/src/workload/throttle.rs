@@ -37,7 +37,7 @@ impl Throttle {
 
 impl Task for Throttle {
     fn next(&self) -> Option<Instant> {
-        Some(self.next).filter(|_| !self.book.borrow().draining)
+        (!self.book.borrow().draining).then_some(self.next)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {

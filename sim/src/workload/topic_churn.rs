@@ -181,7 +181,7 @@ fn compacted() -> CreatableTopicConfig {
 
 impl Task for TopicChurn {
     fn next(&self) -> Option<Instant> {
-        Some(self.next).filter(|_| !self.book.borrow().draining)
+        (!self.book.borrow().draining).then_some(self.next)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {

@@ -125,7 +125,7 @@ fn named(version: i16, name: &str, id: Uuid) -> (String, Uuid) {
 
 impl Task for Visitor {
     fn next(&self) -> Option<Instant> {
-        Some(self.next).filter(|_| !self.book.borrow().draining)
+        (!self.book.borrow().draining).then_some(self.next)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {

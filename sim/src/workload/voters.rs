@@ -323,7 +323,7 @@ fn applied(voters: &BTreeSet<Voter>, asked: &Asked) -> BTreeSet<Voter> {
 impl Task for Voters {
     fn next(&self) -> Option<Instant> {
         let is_over = self.is_done || (!self.is_first && self.book.borrow().calm_from.is_some());
-        Some(self.next).filter(|_| !is_over)
+        (!is_over).then_some(self.next)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {

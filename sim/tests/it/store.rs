@@ -26,7 +26,7 @@ use klamm_core::store::op::{StoreOp, Stored};
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
 use pace::Slow;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// No journal, one that checkpoints all the time, and one that does not fill up.
 const JOURNALS: [u64; 3] = [0, 8 << 10, 1 << 20];

@@ -10,7 +10,7 @@ use crate::controller::image::{self, Registration};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, ListenerId};
 use crate::partition::{PartitionId, Role};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// All operations on the cluster, as bits of Kafka's `AclOperation`. Without an authorizer all are allowed.
 pub(super) const CLUSTER_OPERATIONS: i32 = 1 << 5 | 1 << 7 | 1 << 8 | 1 << 9 | 1 << 10 | 1 << 11 | 1 << 12;

@@ -170,7 +170,7 @@ impl Forwarder {
             return None;
         };
         self.incoming.insert(token, (header.correlation, header.version));
-        let forwarded_for = Some(identity).filter(|_| !mutant!(ForwardAsBroker));
+        let forwarded_for = (!mutant!(ForwardAsBroker)).then_some(identity);
         Some(QueuedRequest { forwarded_for, ..QueuedRequest::new(cx, header, body, Vec::new()) })
     }
 

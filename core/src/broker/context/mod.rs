@@ -33,7 +33,7 @@ use crate::request::Token;
 use crate::rng::{self, Rng};
 use crate::security::Authorizer;
 use crate::time::{Instant, Now, Timestamp};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::VecDeque;
 use std::str::FromStr;
 

@@ -30,7 +30,7 @@ use crate::remote::{RemoteOutcome, RemoteSegment};
 use owner::{BucketOwner, is_first_broker};
 use publisher::Publisher;
 use purge::Purger;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::VecDeque;
 use writer::{State, Writer};
 

@@ -115,7 +115,7 @@ impl BucketOwner {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        Some(self.next_at).filter(|_| self.owner.is_some() && self.steps.len() == 0)
+        (self.owner.is_some() && self.steps.len() == 0).then_some(self.next_at)
     }
 
     pub(super) fn on_timer(&mut self, cx: &mut Context) {

@@ -15,7 +15,7 @@ use crate::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::group::Ask;
 use super::member::{Member, Phase, Verdict};

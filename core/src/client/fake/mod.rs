@@ -4,7 +4,7 @@
 
 use crate::collections::SortedMap;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::io::Address;
 use crate::client::{Effect, Input};

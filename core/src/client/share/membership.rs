@@ -12,7 +12,7 @@ use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::api::find_coordinator::FindCoordinatorRequest;
 use crate::wire::api::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::time::Duration;
 
 const JOIN: i32 = 0;

@@ -14,7 +14,7 @@ use crate::wire::api::delete_acls::{
 use crate::wire::api::describe_acls::{AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse};
 use crate::wire::records::metadata::SecurityRecord;
 use crate::wire::records::security::RemoveAccessControlEntryRecord;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// ACLs that the filters of one request are compared with, together.
 const COMPARISONS_MAX: usize = 5_000_000;

@@ -12,7 +12,7 @@ use crate::wire::batch::Batch;
 use crate::wire::records::control::{ControlRecord, QuorumOf};
 use crate::wire::records::metadata::{ConfigRecord, ProducerIdsRecord};
 use crate::wire::records::raft::LeaderChangeMessage;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// The log as it is on this node, and what of it is committed.
 struct Life {

@@ -457,7 +457,7 @@ mod mutants {
     use super::run;
     use crate::probe::{Mutation, activate};
     use crate::rng;
-    use rand::Rng as _;
+    use rand::RngExt as _;
 
     const SEEDS: u64 = 3000;
 

@@ -9,7 +9,7 @@ use crate::rng::Rng;
 use crate::wire::primitive::STRING_MAX;
 use crate::{mutant, probe};
 use bytes::Bytes;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

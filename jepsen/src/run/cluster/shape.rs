@@ -7,7 +7,7 @@ use crate::run::tiered;
 use crate::run::world::World;
 use klamm_core::id::Uuid;
 use klamm_core::rng::Rng;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 use super::Nemesis;
 use crate::run::world::Ways;
 use klamm_core::rng::Rng;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use std::collections::BTreeSet;
 use std::fmt;

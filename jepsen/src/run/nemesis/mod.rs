@@ -15,7 +15,7 @@ use klamm::client::admin::Admin;
 use klamm_core::id::BrokerId;
 use klamm_core::rng::{self, Rng};
 pub(super) use look::assembled;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;

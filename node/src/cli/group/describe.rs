@@ -125,7 +125,7 @@ async fn read(admin: &mut Admin, name: &str) -> Result<(Address, Outcome, Offset
 pub(super) async fn members(admin: &mut Admin, name: &str) -> Result<Option<usize>, String> {
     Ok(match read(admin, name).await?.1 {
         // That is how Kafka 3.9 describes a group that does not exist.
-        Ok(group) => Some(group.members).filter(|_| group.state != "Dead"),
+        Ok(group) => (group.state != "Dead").then_some(group.members),
         Err((ErrorCode::GROUP_ID_NOT_FOUND, _)) => None,
         // Committing offsets needs other permissions.
         Err(_) => Some(0),

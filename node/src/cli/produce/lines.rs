@@ -31,7 +31,7 @@ impl Lines {
     pub(super) fn next(&mut self, has_ended: bool) -> Option<(u64, Bytes)> {
         if self.ending.is_none() {
             let may_be_cr = has_ended || self.rest.len() > self.line_bytes_max;
-            self.ending = [b'\n', b'\r'].into_iter().find(|byte| (*byte == b'\n' || may_be_cr) && self.rest.contains(byte));
+            self.ending = (*b"\n\r").into_iter().find(|byte| (*byte == b'\n' || may_be_cr) && self.rest.contains(byte));
         }
         let mut line = match self.ending.and_then(|ending| self.rest.iter().position(|byte| *byte == ending)) {
             Some(at) => {

@@ -62,11 +62,11 @@ impl Bounds {
         let content = read_at_most(&fs, BOUNDS_FILE, LARGE_BYTES).await?.unwrap_or_default();
         let (bounds, slots, free, corrupt) = Default::default();
         let mut state = State { file: None, bounds, slots, free, corrupt, length: 0, writes: 0, flushed: 0, is_reset: false };
-        for slot in content.chunks_exact(SLOT_BYTES) {
+        for slot in content.as_chunks::<SLOT_BYTES>().0 {
             if let Some((folder, bound)) = Bound::decode(slot) {
                 state.slots.insert(folder.clone(), state.length);
                 state.bounds.insert(folder, bound);
-            } else if slot == FREE_SLOT {
+            } else if *slot == FREE_SLOT {
                 state.free.insert(state.length);
             } else {
                 warn!("{BOUNDS_FILE}: record {} is corrupt; a log without a valid record will not be truncated", state.length);

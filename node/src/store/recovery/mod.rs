@@ -547,7 +547,7 @@ impl<'a> Loader<'a> {
             file.read_at(0, bytes).await
         };
         let old = read.await.unwrap_or_default();
-        let entries: Vec<TimeEntry> = old.chunks_exact(TIME_ENTRY).map(TimeEntry::decode).collect();
+        let entries: Vec<TimeEntry> = old.as_chunks::<TIME_ENTRY>().0.iter().map(|entry| TimeEntry::decode(entry)).collect();
         if entries.len() > walk.tail.times.len() {
             walk.tail.times = entries;
         }

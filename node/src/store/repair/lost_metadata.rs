@@ -24,7 +24,7 @@ impl<F: Fs> Directory<F> {
     /// The first offset of the metadata log that a repair would lose.
     pub(crate) async fn lost_metadata(&self, damage: &Damage) -> io::Result<Option<Offset>> {
         let usable = self.metadata_parts(damage).await?.usable()?;
-        Ok(Some(usable.offsets.end).filter(|_| is_incomplete(&usable, damage)))
+        Ok(is_incomplete(&usable, damage).then_some(usable.offsets.end))
     }
 
     /// If a repair would lose metadata, saves what is left as a snapshot that is newer than any node's log. So `me` wins the next election,

@@ -129,7 +129,7 @@ fn pieces(segment: &Salvaged, offsets: Range<Offset>) -> Vec<Bytes> {
     let (mut pieces, mut next) = (Vec::new(), offsets.start);
     let is_within = |batch: &Batch| offsets.start <= batch.header().base_offset && batch.header().next_offset() <= offsets.end;
     for ((_, batch), hole) in segment.batches.iter().zip(&segment.holes).filter(|((_, batch), _)| is_within(batch)) {
-        pieces.extend(Some(hole).filter(|_| batch.header().base_offset > next).into_iter().chain(batch.pieces()).cloned());
+        pieces.extend((batch.header().base_offset > next).then_some(hole).into_iter().chain(batch.pieces()).cloned());
         next = batch.header().next_offset();
     }
     pieces.extend(segment.holes.last().filter(|_| next < offsets.end && offsets.end != ALL).cloned());

@@ -120,14 +120,14 @@ impl Tail {
     pub(crate) fn decode_below(base: Offset, offsets: &[u8], times: &[u8], limit: Offset) -> Self {
         let mut tail = Self::new(base);
         // A lost write reads as zeros, also at the start of a file.
-        for entry in times.chunks_exact(TIME_ENTRY).map(TimeEntry::decode) {
+        for entry in times.as_chunks::<TIME_ENTRY>().0.iter().map(|entry| TimeEntry::decode(entry)) {
             let rises = tail.times.last().map_or(entry.time.0 > 0, |last| last.time < entry.time && last.relative < entry.relative);
             if !rises || base.plus(entry.relative.into()) >= limit {
                 break;
             }
             tail.times.push(entry);
         }
-        for entry in offsets.chunks_exact(OFFSET_ENTRY).map(OffsetEntry::decode) {
+        for entry in offsets.as_chunks::<OFFSET_ENTRY>().0.iter().map(|entry| OffsetEntry::decode(entry)) {
             let rises =
                 tail.offsets.last().map_or(entry.position > 0, |last| last.relative < entry.relative && last.position < entry.position);
             if !rises || tail.times.last().is_none_or(|newest| entry.relative > newest.relative && !mutant!(TornTimeIndexTrusted)) {

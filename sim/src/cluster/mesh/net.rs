@@ -16,7 +16,7 @@ use klamm_core::collections::SortedMap;
 use klamm_core::id::{CallId, ConnId, CorrelationId, ListenerId};
 use klamm_core::protocol::{Request, RequestHeader};
 use klamm_core::rng::Rng;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::VecDeque;
 use std::ops::Range;
 

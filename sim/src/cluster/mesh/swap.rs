@@ -7,7 +7,7 @@ use klamm_core::collections::SortedMap;
 use klamm_core::config::Durability;
 use klamm_core::log::snapshot::CHECKPOINT;
 use klamm_core::store::op::StoreOp;
-use rand::Rng;
+use rand::RngExt as _;
 
 /// The branch that a node passes as it begins the last of them.
 pub(super) const CLEANED: &str = "a cleaned segment takes the place of others";

@@ -48,7 +48,7 @@ impl Lookup<'_> {
         let (found, kept) = (result.offset, *self.starts.end());
         self.log.ends(if time.0 == LATEST { self.known } else { Offset::UNKNOWN }, found)?;
         let better = match (time.0, found == Offset::UNKNOWN) {
-            (EARLIEST, _) => Some(kept).filter(|_| !self.starts.contains(&found)),
+            (EARLIEST, _) => (!self.starts.contains(&found)).then_some(kept),
             (0.., true) => self.first_at(time, kept..self.known),
             (0.. | MAX_TIMESTAMP, false) => {
                 self.check_record(time, result)?;

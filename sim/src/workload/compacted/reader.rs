@@ -121,7 +121,7 @@ fn number_of(record: &Record) -> Option<i64> {
 impl Task for Reader {
     fn next(&self) -> Option<Instant> {
         let is_over = self.is_done || (!self.until_end && self.book.borrow().draining);
-        Some(self.next).filter(|_| !is_over)
+        (!is_over).then_some(self.next)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {

@@ -88,7 +88,7 @@ impl Writer {
 
 impl Task for Writer {
     fn next(&self) -> Option<Instant> {
-        Some(self.next).filter(|_| self.open.is_some() || !self.book.borrow().draining)
+        (self.open.is_some() || !self.book.borrow().draining).then_some(self.next)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {

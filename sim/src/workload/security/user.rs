@@ -185,7 +185,7 @@ impl User {
     }
 
     fn due(&self) -> Option<Instant> {
-        Some(self.next).filter(|_| !self.book.borrow().draining)
+        (!self.book.borrow().draining).then_some(self.next)
     }
 }
 

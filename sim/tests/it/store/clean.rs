@@ -16,7 +16,7 @@ use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity as Producer, Payload, Record, Records};
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 
 const DIR: DirId = DirId(0);

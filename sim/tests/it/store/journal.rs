@@ -162,7 +162,7 @@ fn a_replay_that_does_not_fit_the_disk_keeps_the_journal_for_the_next_start() {
     node.commit(10);
     node.lose_segments();
     node.disk.faults(|faults| faults.capacity = Some(0));
-    assert!(matches!(node.start(), Err(OpenError::Disk(why)) if why.contains(&segment(0)) && why.contains("keep journal-*.tmp")));
+    assert!(matches!(node.start(), Err(OpenError::Disk(why)) if why.contains(&segment(0)) && why.contains("keep journal-*.wal")));
     node.crash(true);
     node.disk.faults(|faults| faults.make_room());
     node.assert_recovers();

@@ -2,7 +2,7 @@
 
 use klamm_core::rng::{Rng, stream};
 use klamm_sim::disk::{Cost, Pace};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};

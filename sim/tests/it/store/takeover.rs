@@ -15,7 +15,7 @@ use klamm_core::wire::record::{self, BatchBuilder, Payload};
 use klamm_core::wire::records::marker::Marker;
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 
 const FOLDER: &str = "t-0";

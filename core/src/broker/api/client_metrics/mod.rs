@@ -24,7 +24,7 @@ use crate::wire::api::push_telemetry::{PushTelemetryRequest, PushTelemetryRespon
 use crate::wire::batch::Compression;
 use crate::wire::compress::{BadCompression, decompress};
 use bytes::Bytes;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use subscriptions::{Requested, Subscriptions};

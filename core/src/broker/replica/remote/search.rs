@@ -152,10 +152,7 @@ impl ReplicaManager {
         let Some((search, header)) = self.remote.searches.in_batch.take(ticket) else { return };
         match outcome {
             Ok(RemoteReply::Found(Some((offset, time)))) => {
-                self.finish_search(
-                    search,
-                    Ok(Some(FoundTime { offset, time, epoch: header.leader_epoch }).filter(|_| offset < search.until)),
-                );
+                self.finish_search(search, Ok((offset < search.until).then_some(FoundTime { offset, time, epoch: header.leader_epoch })));
             }
             Ok(_) => self.continue_search(cx, Search { from: header.next_offset(), ..search }),
             Err(fault) => {

@@ -13,7 +13,7 @@ use crate::rng::{Rng, stream};
 use crate::time::Instant;
 use fetch::{Fetch, Fetched};
 use node::Node;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::time::Duration;
 use truth::Truth;
 

@@ -13,7 +13,7 @@ use crate::rng::stream;
 use crate::time::{Instant, Now};
 use crate::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use crate::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// A request under way: who waits, for which call, and whom a vote is asked for.
 type Asked = (usize, CallId, Option<(LeaderEpoch, Replica)>);

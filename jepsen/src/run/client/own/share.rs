@@ -8,7 +8,7 @@ use klamm_core::client::producer::Token;
 use klamm_core::client::share::{Acknowledgement, Command, Config, Delivery, Event, ShareConsumer};
 use klamm_core::rng::{self, Rng};
 use klamm_jepsen::history::{Acknowledged, Action, Completion, Disposition, Key, Offset, Process};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

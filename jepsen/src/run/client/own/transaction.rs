@@ -13,7 +13,7 @@ use klamm_core::client::{GroupOffsets, TopicPartition, producer};
 use klamm_core::id;
 use klamm_core::rng::{self, Rng};
 use klamm_jepsen::history::{Action, Completion, Key, Mop, Offset, Polled};
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;

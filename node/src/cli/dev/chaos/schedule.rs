@@ -2,7 +2,7 @@
 
 use super::fault::{Fault, STALL_MS_DEFAULT};
 use klamm_core::rng::{self, Rng};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use std::time::Duration;
 

@@ -61,7 +61,7 @@ fn render_jinja(source: &str, values: &Value, sink: &Sink) -> Result<(), String>
         if value.is_safe() { write() } else { marker.value(&value.to_string(), write) }
     });
     let template = environment.template_from_str(source).map_err(|e| e.to_string())?;
-    template.render_captured_to(values, sink.clone()).map(drop).map_err(|e| e.to_string())
+    template.render_captured_to(minijinja::value::Serde(values), sink.clone()).map(drop).map_err(|e| e.to_string())
 }
 
 #[cfg(test)]
