@@ -85,7 +85,7 @@ class Damage:
 
 
 LOG, SEGMENTS, INDEXES = f"{TOPIC}-0", ("*.log",), ("*.index", "*.timeindex", "*.layout.tmp")
-JOURNAL = "../journal-?.tmp"
+JOURNAL = "../journal-?.wal"
 DAMAGES = [
     Damage(LOG, SEGMENTS, flip, newest_only=True),
     Damage(METADATA_LOG, SEGMENTS, flip),

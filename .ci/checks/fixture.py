@@ -200,7 +200,7 @@ def journal_entries(path: Path) -> Iterator[tuple[Path, int, int]]:
 
 def lose_journaled_records(data: Path) -> None:
     lost = 0
-    for journal in data.glob("journal-?.tmp"):
+    for journal in data.glob("journal-?.wal"):
         for segment, start, end in reversed(list(journal_entries(journal))):
             is_active = segment == max(segment.parent.glob("*.log"))
             if is_active and segment.stat().st_size == end:

@@ -3,6 +3,7 @@
 use super::commit::Committer;
 use super::format::names::CLEAN_FILE;
 use super::format::replace::replace;
+use super::journal;
 use super::log::{DirContext, Log, LogTable};
 use super::tasks::at_most;
 use bytes::Bytes;
@@ -17,6 +18,7 @@ pub(super) async fn close(cx: &DirContext, committer: &Arc<Committer>, table: &L
     cx.dir.flush_bounds().await?;
     cx.dir.save_points().await?;
     closed.into_iter().collect::<Result<(), StoreFault>>()?;
+    journal::admit_older_releases(&cx.dir.fs).await.map_err(|error| cx.dir.take_offline(format!("closing the journal: {error}")))?;
     replace(&cx.dir.fs, CLEAN_FILE, mark).await.map_err(|error| cx.dir.fault("replacing", CLEAN_FILE, &error))
 }
 

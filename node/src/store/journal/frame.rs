@@ -5,8 +5,8 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_core::id::Offset;
 use klamm_core::mutant;
 
-/// The two files, which generations use in turn. A release without a journal removes `.tmp` files at startup, so a downgrade leaves no stale entries.
-pub const JOURNAL_FILES: [&str; 2] = ["journal-0.tmp", "journal-1.tmp"];
+/// The two files, which generations use in turn.
+pub const JOURNAL_FILES: [&str; 2] = ["journal-0.wal", "journal-1.wal"];
 
 const VERSION: u8 = 1;
 const CRC_BYTES: usize = 4;

@@ -2,11 +2,11 @@
 //!
 //! | File | Holds | Until |
 //! |---|---|---|
-//! | `journal-N.pending.tmp` | the entries of one log whose segments are missing or too short; each start replays them | that log opens, or is replaced |
-//! | `journal-N.unread.tmp` | a replayed file with bytes that are no valid frames | recovery ends |
+//! | `journal-N.pending.wal` | the entries of one log whose segments are missing or too short; each start replays them | that log opens, or is replaced |
+//! | `journal-N.unread.wal` | a replayed file with bytes that are no valid frames | recovery ends |
 //! | `journal-N.corrupt` | either of these, if it may hold lost records; it is never read | the operator deletes it |
 
-use super::frame::JOURNAL_FILES;
+use super::releases::OLD_SUFFIX;
 use crate::store::format::io::{remove_if_there, sync_dir};
 use crate::sys::fs::AnyFs;
 use klamm_core::log::FoundLog;
@@ -15,12 +15,17 @@ use std::collections::BTreeSet;
 use std::io;
 use tracing::warn;
 
-pub(super) const PENDING: &str = ".pending.tmp";
-pub(super) const UNREAD: &str = ".unread.tmp";
+pub(super) const SUFFIX: &str = ".wal";
+pub(super) const PENDING: &str = ".pending.wal";
+pub(super) const UNREAD: &str = ".unread.wal";
 
 /// Whether a file in a log directory is part of the journal.
 pub(crate) fn is_journal_file(name: &str) -> bool {
-    JOURNAL_FILES.contains(&name) || (name.starts_with("journal-") && (name.ends_with(PENDING) || name.ends_with(UNREAD)))
+    let stem = name.strip_prefix("journal-").and_then(|rest| rest.strip_suffix(SUFFIX).or(rest.strip_suffix(OLD_SUFFIX)));
+    stem.is_some_and(|stem| match stem.split_once('.') {
+        None => matches!(stem, "0" | "1"),
+        Some((number, kind)) => number.parse::<u32>().is_ok() && matches!(kind, "pending" | "unread"),
+    })
 }
 
 /// The names of all such files.

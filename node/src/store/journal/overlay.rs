@@ -1,6 +1,6 @@
 //! Shows what segments will hold after a replay of the journal, without writing anything.
 
-use super::leftovers::{UNREAD, journal_files};
+use super::leftovers::journal_files;
 use super::reader::{Entries, read_all};
 use super::replay::may_be_compacted;
 use crate::sys::fs::AnyFs;
@@ -15,7 +15,7 @@ pub(crate) struct Overlay(Entries);
 impl Overlay {
     pub(crate) async fn read(fs: &AnyFs) -> io::Result<Self> {
         let mut names = journal_files(fs).await?;
-        names.retain(|name| !name.ends_with(UNREAD));
+        names.retain(|name| !name.contains(".unread."));
         let mut kept = Entries::new();
         for (segment, entries) in read_all(fs, &names, |_| true).await? {
             if !may_be_compacted(fs, &segment).await? {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// The store rewrites and removes these when their log changes, so they are checked only when they are saved or replaced.
 const DERIVED: [&str; 3] = [".snapshot", ".txnindex", "leader-epoch-checkpoint"];
 /// Recovery does not depend on the content of a file that is renamed to one of these.
-const IGNORED_SUFFIXES: [&str; 4] = [".anew", ".corrupt", ".deleted", ".unread.tmp"];
+const IGNORED_SUFFIXES: [&str; 4] = [".anew", ".corrupt", ".deleted", ".unread.wal"];
 
 #[derive(Debug, Default)]
 pub(super) struct Files(SortedMap<String, Versions>);

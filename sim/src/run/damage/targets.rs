@@ -96,8 +96,8 @@ const KINDS: &[(&str, Exists, Format)] = &[
     (".anew", Exists::DuringMetadataRecovery, Format::Binary),
     (".corrupt", Exists::DuringMetadataRecovery, Format::Binary),
     ("recovery-floor", Exists::DuringMetadataRecovery, Format::Text),
-    (".pending.tmp", Exists::DuringJournalReplay, Format::Binary),
-    (".unread.tmp", Exists::DuringJournalReplay, Format::Binary),
+    (".pending.wal", Exists::DuringJournalReplay, Format::Binary),
+    (".unread.wal", Exists::DuringJournalReplay, Format::Binary),
     ("scrub-position", Exists::DuringScrub, Format::Text),
     ("catch-up-checkpoint", Exists::DuringCatchUp, Format::Text),
     ("journal", Exists::AfterKill, Format::Binary),
@@ -107,7 +107,7 @@ const KINDS: &[(&str, Exists, Format)] = &[
 /// The extension of a file that is named after an offset or is about to replace another file. Otherwise its name.
 pub(super) fn kind_of(path: &str) -> &str {
     let name = path.rsplit('/').next().unwrap_or(path);
-    if let Some(kind) = [".layout.tmp", ".pending.tmp", ".unread.tmp", ".replaced.deleted"].into_iter().find(|kind| name.ends_with(kind)) {
+    if let Some(kind) = [".layout.tmp", ".pending.wal", ".unread.wal", ".replaced.deleted"].into_iter().find(|kind| name.ends_with(kind)) {
         return kind;
     }
     match name.rfind('.') {
