@@ -1,13 +1,13 @@
-"""Writes several times more than the disks of three nodes hold, with SeaweedFS as the bucket, and then restores a new cluster from it.
+"""Writes several times more than the disks of three nodes hold, and then restores a new cluster from the bucket.
 
-Each node is killed once, and the store is frozen for a while. The writer pauses while a disk is half full, except during those faults.
+Each node is killed once, and the store is down for a while. The writer pauses while a disk is half full, except during those faults.
 No sample of a node's disk usage may exceed the limit, and readers must get exactly the committed records at their offsets.
 """
 
 import argparse
 import contextlib
+import itertools
 import shutil
-import signal
 import subprocess
 import threading
 import time
@@ -17,16 +17,17 @@ from functools import partial
 from pathlib import Path
 
 import harness
-import seaweed
+import records
 import tiered_clients as clients
 from deploy_common import expect
 from harness import Settings, require, retry
-from seaweed import Seaweed
 from tiered_clients import PARTITIONS, TOPIC, Record, Writer, expect_records
 from tiered_cluster import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED, TieredCluster
+from tiered_stores import SECRET, STORES, WRONG_SECRET, S3Server, Seaweed, Store
 
 MB = 10**6
 PREFIX, GROUP = "cluster", "readers"
+DELETED_TOPICS = 48
 STARTED = time.monotonic()
 
 
@@ -38,7 +39,7 @@ def segment_bytes(disk: int) -> int:
     return max(disk // 64, 1 << 20)
 
 
-def settings(store: Seaweed, disk: int) -> Settings:
+def settings(store: Store, disk: int) -> Settings:
     return store.settings(PREFIX) | {
         "log.journal.bytes": disk // 16,
         "log.segment.delete.delay.ms": 0,
@@ -71,7 +72,7 @@ def sampling_disks(cluster: TieredCluster) -> Iterator[list[int]]:
         sampler.result()
 
 
-def write_through_faults(cluster: TieredCluster, store: Seaweed, writer: Writer, args: argparse.Namespace) -> None:
+def write_through_faults(cluster: TieredCluster, store: Store, writer: Writer, args: argparse.Namespace) -> None:
     disk, total = args.disk_mb * MB, args.records_mb * MB
 
     def require_space() -> None:
@@ -95,16 +96,14 @@ def write_through_faults(cluster: TieredCluster, store: Seaweed, writer: Writer,
         report(f"killed and restarted node {node}")
 
     write(writer.bytes + share)
-    store.process.send_signal(signal.SIGSTOP)
     before = writer.bytes
-    while writer.bytes < before + disk // 4:
-        writer.write()
-    writer.finish()
-    if args.kill_store:
-        store.kill()
-        store.start()
-    else:
-        store.process.send_signal(signal.SIGCONT)
+    with store.outage():
+        while writer.bytes < before + disk // 4:
+            writer.write()
+        writer.finish()
+        if args.kill_store and isinstance(store, S3Server):
+            store.kill()
+            store.start()
     report(f"wrote {(writer.bytes - before) / MB:.0f} MB while the store was down")
     write(total)
 
@@ -138,14 +137,41 @@ def check_move(cluster: TieredCluster, uploaded: int) -> None:
     report(f"a new replica starts at offset {uploaded}")
 
 
-def commit_group(cluster: TieredCluster, store: Seaweed, positions: list[int]) -> None:
+def commit_group(cluster: TieredCluster, store: Store, positions: list[int]) -> None:
     clients.commit(cluster.bootstrap, GROUP, positions)
 
     def uploaded() -> None:
-        files = [store.request("GET", key) for key in store.objects(PREFIX) if "/groups/" in key]
+        files = [store.read(key) for key in store.keys(PREFIX) if "/groups/" in key]
         require(any(GROUP.encode() in content for content in files), f"the bucket has {files}")
 
     retry("waiting for the upload of the group's offsets", uploaded)
+
+
+def check_deletion(cluster: TieredCluster, store: Store) -> None:
+    """Some stores keep listing the folders of deleted topics, which must not delay the deletion of others."""
+
+    def topic_folders(part: str = "") -> set[str]:
+        keys = [key for key in store.keys(PREFIX) if "/topics/" in key and part in key]
+        return {key.split("/topics/")[1].split("/")[0] for key in keys}
+
+    def require_folders(count: int, part: str = "") -> None:
+        found = topic_folders(part) - kept
+        require(len(found) == count, f"the bucket has objects of {len(found)} of these topics: {sorted(found)[:3]}")
+
+    kept = retry("listing the bucket", topic_folders)
+    topics = [f"deleted-{index}" for index in range(DELETED_TOPICS)]
+
+    def fill(topic: str, node: int) -> None:
+        cluster.create(topic, [[node]], TIERED)
+        cluster.produce(topic, 0, records.batch([b"value"], at=int(time.time() * 1000)))
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(fill, topics, itertools.cycle(cluster.ids)))
+    retry("waiting for the uploads of the new topics", partial(require_folders, len(topics), "/segments/"))
+    results = cluster.ask(None, "DeleteTopics", 5, topicNames=topics, timeoutMs=15000)["responses"]
+    expect(not any(result["errorCode"] for result in results), f"deleting the topics: {results}")
+    retry("waiting for the deletion of the topics' objects", partial(require_folders, 0))
+    report(f"the objects of {len(topics)} deleted topics have left the bucket")
 
 
 def restore(cluster: TieredCluster) -> subprocess.CompletedProcess[str]:
@@ -187,24 +213,19 @@ def wait_stable(cluster: TieredCluster) -> list[int]:
     return retry("waiting for the transaction markers", attempt)
 
 
-def check_refusals(args: argparse.Namespace, folder: Path, store: Seaweed) -> None:
+def check_refusals(args: argparse.Namespace, folder: Path, store: Store) -> None:
     """A node with a bucket that it cannot use says why."""
-    wrong_secret = "not-the-right-secret"
-    cases = {
-        "credentials": ({"rsm.config.secret.access.key": wrong_secret}, "SignatureDoesNotMatch", "check the credentials"),
-        "bucket": ({"remote.log.storage.url": "s3://missing/prefix"}, "NoSuchBucket", "create the bucket"),
-    }
-    for name, (mistake, code, advice) in cases.items():
-        with TieredCluster(args.klamm, folder / name, args.port, store.settings(PREFIX) | mistake, count=1) as cluster:
+    for name, (mistake, cause, advice) in store.mistakes().items():
+        with TieredCluster(args.klamm, folder / f"wrong-{name}", args.port, store.settings(PREFIX) | mistake, count=1) as cluster:
             cluster.start_brokers()
             cluster.create(TOPIC, [[1]], TIERED)
-            retry(f"waiting for the error about the {name}", partial(require_line, cluster, "ERROR cannot use the bucket s3://", code))
+            retry(f"waiting for the error about the {name}", partial(require_line, cluster, "ERROR cannot use the bucket", cause))
             retry("waiting for a failed upload", partial(require_line, cluster, "tiered storage:", "keeping local data"))
             done = restore(cluster)
             expect(done.returncode != 0 and advice in done.stdout, f"with the wrong {name}, klamm restore prints: {done.stdout}")
             output = cluster.log(1) + done.stdout
-            expect(wrong_secret not in output and seaweed.SECRET not in output, f"the errors about the {name} show the secret")
-    report("wrong credentials and a missing bucket are reported")
+            expect(WRONG_SECRET not in output and SECRET not in output, f"the errors about the {name} show the secret")
+    report(f"errors about the {' and the '.join(store.mistakes())} are reported")
 
 
 def require_line(cluster: TieredCluster, *parts: str) -> None:
@@ -214,6 +235,7 @@ def require_line(cluster: TieredCluster, *parts: str) -> None:
 def main() -> None:
     parser = harness.arguments(__doc__)
     parser.add_argument("klamm", type=harness.binary, help="the binary to test")
+    parser.add_argument("--store", choices=STORES, default=Seaweed.name, help="the object store (default: %(default)s)")
     parser.add_argument("--disk-mb", type=int, default=40, help="the limit of each node's disk usage, at least 40 (default: %(default)s)")
     parser.add_argument("--records-mb", type=int, default=100, help="how much to write, including aborted records (default: %(default)s)")
     parser.add_argument("--kill-store", action="store_true", help="end the outage with a kill and a restart, which takes 15 s more")
@@ -221,8 +243,10 @@ def main() -> None:
     disk = args.disk_mb * MB
     if not 40 <= args.disk_mb <= args.records_mb // 2:
         parser.error("--disk-mb must be at least 40, and at most half of --records-mb")
+    if args.kill_store and not issubclass(STORES[args.store], S3Server):
+        parser.error("--kill-store needs seaweedfs or minio: a folder has no process, and Azurite would lose its latest writes")
 
-    with harness.workspace() as folder, Seaweed(folder, args.port) as store:
+    with harness.workspace() as folder, STORES[args.store](folder, args.port) as store:
         check_refusals(args, folder, store)
         with TieredCluster(args.klamm, folder / "lost", args.port, settings(store, disk)) as cluster, sampling_disks(cluster) as usage:
             cluster.start_brokers()
@@ -237,6 +261,7 @@ def main() -> None:
             report(f"wrote and uploaded {written / MB:.0f} MB in {transactions} transactions")
             check_reads(cluster, folder, committed)
             check_move(cluster, ends[0])
+            check_deletion(cluster, store)
             positions = [end * 9 // 10 for end in ends]
             commit_group(cluster, store, positions)
             expect(not cluster.exited(), f"nodes exited: {cluster.exited()}")

@@ -27,13 +27,12 @@ from pathlib import Path
 import crc32c
 
 import harness
-import seaweed
 from delay_proxy import delaying
 from deploy_common import expect
 from harness import Settings, require, retry
 from relay import relaying
-from seaweed import Seaweed
 from tiered_cluster import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED, TieredCluster
+from tiered_stores import Seaweed
 
 MB, RECORD_BYTES = 10**6, 1000
 DELAY_SECONDS, PROXY_PORT = 0.05, 170
@@ -151,7 +150,7 @@ class Benchmarks:
         def download(requests: Sequence[tuple[str, range | None]], is_relayed: bool) -> None:
             with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection, relaying() as relay:
                 for key, span in requests:
-                    content = seaweed.send(connection, "GET", key, span=span)
+                    content = self.store.send(connection, "GET", key, span=span)
                     sizes.setdefault(key, len(content))
                     if is_relayed:
                         relay(content)
@@ -175,7 +174,7 @@ class Benchmarks:
                 cluster.create(topic, [[1]], config)
                 produce(cluster, topic, self.megabytes)
             cluster.wait_uploaded("backlog", EARLIEST_LOCAL)
-            keys = [key for key in self.store.objects("read/") if "/segments/" in key]
+            keys = sorted(key for key in self.store.keys("read/") if "/segments/" in key)
             for _ in self.rounds:
                 download_all("objects", [(key, None) for key in keys])
                 ranges = [(key, range(at, at + RANGE_BYTES)) for key in keys for at in range(0, sizes[key], RANGE_BYTES)]
@@ -214,7 +213,7 @@ class Benchmarks:
             cluster.wait_uploaded("long")
             before = peak_mib(cluster)
             cluster.crash()
-            folder, sequence = max(key for key in self.store.objects("manifest/") if "/manifests/" in key).rsplit("/", 1)
+            folder, sequence = max(key for key in self.store.keys("manifest/") if "/manifests/" in key).rsplit("/", 1)
             self.store.request("PUT", f"{folder}/{int(sequence) + 1:020}", body=manifest(int(sequence) + 1, self.args.segments))
             cluster.start_brokers()
             retry("loading the manifest", lambda: require(cluster.offset("long", 0, LATEST) == self.args.segments, "the log is empty"))
