@@ -78,7 +78,7 @@ ERRORS = {
     },
     "franz": {
         "password": "SASL_AUTHENTICATION_FAILED.*{}",
-        "token": "unexpected data in oauth response",
+        "token": "SASL_AUTHENTICATION_FAILED.*{}",
         "certificate": f"remote error: tls: (error )?{ALERT}",
         "topic": "TOPIC_AUTHORIZATION_FAILED",
         "group": "GROUP_AUTHORIZATION_FAILED",

@@ -587,6 +587,10 @@ mutants! {
     ForeignWriterIgnored = "foreign-writer-ignored",
     /// Local records are deleted although their segment has not been read back from the bucket.
     UploadNotReadBack = "upload-not-read-back",
+    /// A corrupt manifest is not rebuilt from the segments.
+    ManifestNotRebuilt = "manifest-not-rebuilt",
+    /// A full bucket stays full, because no segment is deleted before a manifest is written.
+    DeletionAwaitsWrite = "deletion-awaits-write",
     /// Segments that no manifest lists are never deleted.
     OrphansStay = "orphans-stay",
     /// The objects of a deleted topic stay in the bucket.

@@ -23,6 +23,9 @@ pub const GENERATIONS: &str = "klamm.remote.generations";
 /// The value of [`GENERATIONS`] in a request that takes the bucket over. It is not stored.
 pub const TAKE_OVER: &str = "take-over";
 
+/// A hidden config of each broker: the [`checksum`] of its [`URL`], which is itself not shown.
+pub const URL_CHECKSUM: &str = "klamm.remote.url.checksum";
+
 /// The prefix of a hidden cluster default for each closed series. Its value is the last number issued in that series.
 const CLOSED: &str = "klamm.remote.closed.";
 
@@ -33,11 +36,12 @@ pub(crate) const DISABLED: &str =
 /// Whether only the controller sets this config. `DescribeConfigs` shows it only to a request that names it.
 #[must_use]
 pub fn is_hidden(name: &str) -> bool {
-    [ID, ORIGIN, GENERATIONS].contains(&name) || name.starts_with(CLOSED) || name == super::quorum::SKIPPED_OFFSETS
+    [ID, ORIGIN, GENERATIONS, URL_CHECKSUM].contains(&name) || name.starts_with(CLOSED) || name == super::quorum::SKIPPED_OFFSETS
 }
 
 /// Identifies a bucket without revealing its URL.
-pub(crate) fn checksum(url: &str) -> u32 {
+#[must_use]
+pub fn checksum(url: &str) -> u32 {
     crc32c::crc32c(url.trim().trim_end_matches('/').as_bytes())
 }
 
@@ -88,6 +92,12 @@ impl RemoteTopicId {
     /// The cluster default that closes its series.
     pub(crate) fn closing_key(self) -> String {
         format!("{CLOSED}{:08x}", self.series)
+    }
+
+    /// The same topic in a copy of its cluster's folder.
+    #[must_use]
+    pub fn within(self, owner: Owner) -> Self {
+        Self { owner, ..self }
     }
 
     /// The cluster that issued it.

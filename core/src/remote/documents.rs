@@ -1,7 +1,9 @@
-//! The objects that let a bucket restore its cluster: the catalog of topics, and the offsets of groups. Each is a line of JSON and a line with its checksum.
+//! The objects that let a bucket restore its cluster: the catalog of topics, the offsets of groups, and how far the uploads have come.
+//! Each is a line of JSON and a line with its checksum.
 
+use super::UNKNOWN_FORMAT;
 use crate::config::Properties;
-use crate::config::remote::RemoteTopicId;
+use crate::config::remote::{Owner, RemoteTopicId};
 use crate::id::{Offset, PartitionIndex};
 use crate::time::Timestamp;
 use bytes::Bytes;
@@ -16,6 +18,8 @@ pub struct Catalog {
     pub cluster: String,
     /// When it was written.
     pub time: Timestamp,
+    /// The folder from which one of its topics was restored.
+    pub restored_from: Option<Owner>,
     /// The cluster's own defaults for the topic configs that delete records.
     pub defaults: Properties,
     /// All but the internal topics.
@@ -61,6 +65,36 @@ pub struct SharedTopic {
     pub topic: String,
 }
 
+/// The bucket has all records that were appended to a partition by some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Uploaded {
+    /// The topic.
+    pub topic: RemoteTopicId,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The time.
+    pub by: Timestamp,
+}
+
+impl Uploaded {
+    pub(crate) fn encode_all(all: &[Self]) -> Bytes {
+        let rows: Vec<Value> = all.iter().map(|it| json!([it.topic.to_string(), it.partition.0, it.by.0])).collect();
+        encode(&json!({"version": VERSION, "uploaded": rows}))
+    }
+
+    /// Reads the object of one broker.
+    ///
+    /// # Errors
+    /// It is corrupt, or of a newer format.
+    pub fn decode_all(content: &[u8]) -> Result<Vec<Self>, String> {
+        let row = |it: &Value| {
+            let topic = RemoteTopicId::parse(it[0].as_str()?)?;
+            Some(Self { topic, partition: PartitionIndex(number(&it[1])?), by: Timestamp(number(&it[2])?) })
+        };
+        decode(content, |it| it["uploaded"].as_array()?.iter().map(row).collect())
+    }
+}
+
 impl Catalog {
     pub(crate) fn encode(&self) -> Bytes {
         let topic = |it: &CatalogTopic| {
@@ -73,7 +107,12 @@ impl Catalog {
             })
         };
         let topics: Vec<Value> = self.topics.iter().map(topic).collect();
-        encode(&json!({"version": VERSION, "cluster": self.cluster, "time": self.time.0, "defaults": self.defaults, "topics": topics}))
+        let mut all =
+            json!({"version": VERSION, "cluster": self.cluster, "time": self.time.0, "defaults": self.defaults, "topics": topics});
+        if let Some(source) = self.restored_from {
+            all["restored_from"] = source.to_string().into();
+        }
+        encode(&all)
     }
 
     /// Reads a catalog object.
@@ -94,6 +133,7 @@ impl Catalog {
             Some(Self {
                 cluster: text(&it["cluster"])?,
                 time: Timestamp(number(&it["time"])?),
+                restored_from: it["restored_from"].as_str().and_then(Owner::parse),
                 defaults: properties(&it["defaults"])?,
                 topics: it["topics"].as_array()?.iter().map(topic).collect::<Option<_>>()?,
             })
@@ -154,7 +194,7 @@ fn decode<T>(content: &[u8], read: impl FnOnce(&Value) -> Option<T>) -> Result<T
         return Err("checksum mismatch".to_owned());
     }
     let document = serde_json::from_slice::<Value>(line).ok().filter(|it| it["version"] == VERSION);
-    document.as_ref().and_then(read).ok_or_else(|| "its format is unknown; a newer release may have written it".to_owned())
+    document.as_ref().and_then(read).ok_or_else(|| UNKNOWN_FORMAT.to_owned())
 }
 
 fn text(value: &Value) -> Option<String> {

@@ -1,5 +1,6 @@
 //! The names of a bucket's objects. Numbers are padded, so that names sort as their numbers do.
 
+use super::RemoteOp;
 use crate::config::remote::{Owner, RemoteTopicId};
 use crate::id::PartitionIndex;
 use crate::time::Timestamp;
@@ -17,16 +18,31 @@ pub fn groups_dir(owner: Owner) -> String {
     format!("{owner}/groups")
 }
 
+/// The folder that has an object for each broker, with how far its uploads have come.
+#[must_use]
+pub fn uploads_dir(owner: Owner) -> String {
+    format!("{owner}/uploads")
+}
+
 /// The folder that has a folder for each tiered topic.
 #[must_use]
 pub fn topics_dir(owner: Owner) -> String {
     format!("{owner}/topics")
 }
 
-/// The newest of the catalogs or group files in a listing.
+/// Ends the name of the second copy of a catalog or group file.
+pub(crate) const COPY: &str = "-2";
+
+/// The copies of the newest catalog or group file in a listing.
+pub fn newest(names: &[String]) -> impl Iterator<Item = &String> {
+    let newest = names.iter().filter(|name| is_version(name)).map(|name| version(name)).max();
+    names.iter().filter(move |name| Some(version(name)) == newest)
+}
+
+/// What the copies of a file have in common.
 #[must_use]
-pub fn newest(names: &[String]) -> Option<&String> {
-    names.iter().filter(|name| is_version(name)).max()
+pub fn version(name: &str) -> &str {
+    name.strip_suffix(COPY).unwrap_or(name)
 }
 
 /// Whether a catalog or a group file can have this name.
@@ -70,6 +86,12 @@ impl PartitionDir {
     #[must_use]
     pub fn segment(self, name: SegmentName) -> String {
         format!("{}/{name}", self.segments())
+    }
+
+    /// The operation that reads and verifies a segment.
+    #[must_use]
+    pub fn inspect(self, name: SegmentName) -> RemoteOp {
+        RemoteOp::Inspect { key: self.segment(name), name }
     }
 }
 

@@ -2,8 +2,12 @@
 //!
 //! Segments never overlap. The first may begin below `start`. They are contiguous, unless records were lost before their upload.
 
+mod rebuild;
+
+pub use rebuild::Rebuilder;
+
 use super::layout::{PartitionDir, SegmentName, sequences};
-use super::{RemoteOp, RemoteOutcome, seal, unseal};
+use super::{RemoteFault, RemoteOp, RemoteOutcome, UNKNOWN_FORMAT, seal, unseal};
 use crate::id::{LeaderEpoch, Offset};
 use crate::time::Timestamp;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -38,6 +42,12 @@ pub struct RemoteSegment {
 }
 
 impl RemoteSegment {
+    /// The size of its object.
+    #[must_use]
+    pub fn object_bytes(&self) -> u64 {
+        u64::from(self.bytes) + u64::from(self.index_bytes)
+    }
+
     fn encode(&self, out: &mut BytesMut) {
         out.put_i64(self.base.0);
         out.put_i64(self.end.0);
@@ -100,6 +110,10 @@ impl Update {
         self.header.sequence
     }
 
+    pub(crate) fn start(&self) -> Offset {
+        self.header.start
+    }
+
     pub(crate) fn added(&self) -> usize {
         self.added.len()
     }
@@ -115,6 +129,8 @@ pub struct Manifest {
     header: Header,
     segments: VecDeque<RemoteSegment>,
     bytes: u64,
+    /// Why it was rebuilt, until that is committed.
+    rebuilt: Option<String>,
 }
 
 impl Manifest {
@@ -133,7 +149,7 @@ impl Manifest {
             is_provisional: false,
             lineage: 0,
         };
-        Self { header, segments: VecDeque::new(), bytes: 0 }
+        Self { header, segments: VecDeque::new(), bytes: 0, rebuilt: None }
     }
 
     /// Like `empty`, for a topic that was tiered after its creation.
@@ -151,6 +167,23 @@ impl Manifest {
     /// were deleted, and a replica that had missed the deletion has uploaded some of them.
     pub(crate) fn start_with(&self, local_start: Offset) -> Offset {
         if self.header.is_provisional && self.end() < local_start { local_start } else { self.start() }
+    }
+
+    /// What was wrong with the stored manifest, if this one was rebuilt from the segments.
+    #[must_use]
+    pub fn rebuilt(&self) -> Option<&str> {
+        self.rebuilt.as_deref()
+    }
+
+    /// Leaves a gap in place of a segment that is lost.
+    pub fn forget(&mut self, name: SegmentName) {
+        if let Some(lost) = self.segments.binary_search_by_key(&name, |it| it.name).ok().and_then(|at| self.segments.remove(at)) {
+            (self.bytes, self.header.base) = (self.bytes - u64::from(lost.bytes), None);
+        }
+    }
+
+    fn may_be_base(&self) -> bool {
+        self.header.base.is_some_and(|base| base.sequence == self.header.sequence)
     }
 
     pub(crate) fn lineage(&self) -> u64 {
@@ -294,7 +327,7 @@ impl Manifest {
 
     /// Applies a committed update. Returns the segments that are no longer listed.
     pub(crate) fn apply(&mut self, update: Update) -> Vec<SegmentName> {
-        self.header = update.header;
+        (self.header, self.rebuilt) = (update.header, None);
         update.added.into_iter().for_each(|segment| self.push(segment));
         let dropped = self.drop_deleted();
         self.offer_as_base(&update.content);
@@ -348,7 +381,7 @@ impl Manifest {
             return Err("its fields contradict each other".to_owned());
         }
         let segments: VecDeque<_> = entries.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| RemoteSegment::decode(entry)).collect();
-        Ok(Self { header, bytes: segments.iter().map(|segment| u64::from(segment.bytes)).sum(), segments })
+        Ok(Self { header, bytes: segments.iter().map(|segment| u64::from(segment.bytes)).sum(), segments, rebuilt: None })
     }
 }
 
@@ -368,11 +401,26 @@ pub struct ManifestLoader {
 
 /// What a [`ManifestLoader`] needs or has found.
 #[derive(Debug)]
-pub enum LoadStep {
+pub enum LoadStep<Loader = ManifestLoader> {
     /// Perform this, and pass its outcome to the loader.
-    Next(ManifestLoader, RemoteOp),
+    Next(Loader, RemoteOp),
     /// The manifest, if there is one.
     Done(Option<Manifest>),
+}
+
+/// Why a manifest was not loaded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unreadable {
+    /// One line.
+    pub why: String,
+    /// If an object is corrupt or missing, a hash of what was read.
+    damage: Option<u64>,
+}
+
+impl From<Unreadable> for String {
+    fn from(error: Unreadable) -> Self {
+        error.why
+    }
 }
 
 impl ManifestLoader {
@@ -386,13 +434,19 @@ impl ManifestLoader {
     ///
     /// # Errors
     /// The operation failed, or the manifest is corrupt.
-    pub fn advance(self, outcome: RemoteOutcome) -> Result<LoadStep, String> {
+    pub fn advance(self, outcome: RemoteOutcome) -> Result<LoadStep, Unreadable> {
         let Some(sequence) = self.reading else {
-            let names = outcome.map_err(|fault| format!("cannot list {}: {fault}", self.dir.manifests()))?.into_names();
+            let failed = |fault| Unreadable { why: format!("cannot list {}: {fault}", self.dir.manifests()), damage: None };
+            let names = outcome.map_err(failed)?.into_names();
             return Ok(sequences(&names).max().map_or(LoadStep::Done(None), |newest| self.read(newest, None)));
         };
-        let unreadable = |why: String| format!("cannot read {}: {why}", self.dir.manifest(sequence));
-        let content = outcome.map_err(|fault| unreadable(fault.to_string()))?.into_content();
+        let error = |why: String, damage| Unreadable { why: format!("cannot read {}: {why}", self.dir.manifest(sequence)), damage };
+        let content = outcome.map_err(|fault| error(fault.to_string(), (fault == RemoteFault::NotFound).then_some(0)))?.into_content();
+        let unreadable = |why: String| {
+            let hash = (content.len() as u64) << 32 | u64::from(crc32c::crc32c(&content));
+            let damage = (why != UNKNOWN_FORMAT).then_some(hash);
+            error(why, damage)
+        };
         let mut manifest = Manifest::decode(sequence, &content).map_err(unreadable)?;
         match (&self.head, manifest.header.base) {
             (None, Some(base)) => return Ok(self.read(base.sequence, Some(Box::new(manifest)))),

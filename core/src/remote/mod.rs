@@ -2,18 +2,22 @@
 
 mod documents;
 pub(crate) mod generation;
+mod inspection;
 pub mod layout;
 mod manifest;
 mod op;
 pub(crate) mod segment;
 
-pub use documents::{Catalog, CatalogTopic, GroupOffset, SharedTopic};
+pub use documents::{Catalog, CatalogTopic, GroupOffset, SharedTopic, Uploaded};
 pub use generation::Generation;
+pub use inspection::Inspection;
 pub(crate) use manifest::Update;
-pub use manifest::{LoadStep, Manifest, ManifestLoader, RemoteSegment};
-pub use op::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, check_segment, find_time};
+pub use manifest::{LoadStep, Manifest, ManifestLoader, Rebuilder, RemoteSegment, Unreadable};
+pub use op::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+
+const UNKNOWN_FORMAT: &str = "its format is unknown; a newer release may have written it";
 
 /// Appends the checksum of `content`.
 fn seal(mut content: BytesMut) -> Bytes {
@@ -27,7 +31,7 @@ fn unseal<'a>(object: &'a [u8], magic: &[u8; 4]) -> Result<&'a [u8], String> {
     if crc32c::crc32c(content) != u32::from_be_bytes(*crc) {
         return Err("checksum mismatch".to_owned());
     }
-    content.strip_prefix(magic).ok_or_else(|| "its format is unknown; a newer release may have written it".to_owned())
+    content.strip_prefix(magic).ok_or_else(|| UNKNOWN_FORMAT.to_owned())
 }
 
 #[cfg(test)]

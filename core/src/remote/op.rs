@@ -3,8 +3,8 @@
 //! The driver completes each operation once, within a bounded time, in any order. One that fails may still take effect, even much later. A completed
 //! write is durable, and visible to every later read and listing.
 
-use super::RemoteSegment;
-use super::segment::Index;
+use super::Inspection;
+use super::layout::SegmentName;
 use crate::id::Offset;
 use crate::time::Timestamp;
 use crate::wire::batch::Batch;
@@ -37,12 +37,12 @@ pub enum RemoteOp {
         /// At least one. Each starts where the one before it ends.
         ranges: Vec<Range<u64>>,
     },
-    /// Reads a segment, and runs [`check_segment`] where it may take long.
-    Check {
+    /// Reads a segment, and runs [`Inspection::of`] where it may take long.
+    Inspect {
         /// The object.
         key: String,
-        /// Its entry in the manifest.
-        segment: RemoteSegment,
+        /// The last part of the key.
+        name: SegmentName,
     },
     /// Lists the names of the objects and folders directly in a folder.
     List {
@@ -89,8 +89,8 @@ pub enum RemoteReply {
     Content(Bytes),
     /// `GetRanges`, one for each range. They are shorter if the object is.
     Ranges(Vec<Bytes>),
-    /// `Check`, with the defect if there is one.
-    Checked(Result<(), String>),
+    /// `Inspect`, with the defect if there is one.
+    Inspected(Result<Box<Inspection>, String>),
     /// `List`, in any order.
     Names(Vec<String>),
     /// `FindTime`
@@ -106,6 +106,14 @@ impl RemoteReply {
 
     pub(crate) fn into_ranges(self) -> Vec<Bytes> {
         if let Self::Ranges(ranges) = self { ranges } else { unreachable!("a read was completed with {self:?}") }
+    }
+
+    /// The result of an `Inspect`.
+    ///
+    /// # Errors
+    /// The segment is corrupt.
+    pub fn into_inspection(self) -> Result<Inspection, String> {
+        if let Self::Inspected(found) = self { found.map(|it| *it) } else { unreachable!("an inspection was completed with {self:?}") }
     }
 
     /// The result of a `List`.
@@ -134,16 +142,6 @@ impl std::fmt::Display for RemoteFault {
             Self::Failed(why) => why,
         })
     }
-}
-
-/// Verifies all checksums of a segment's object.
-#[must_use]
-pub fn check_segment(segment: &RemoteSegment, object: &[u8]) -> RemoteReply {
-    let index = Index::decode(segment, object.get(segment.bytes as usize..).unwrap_or_default());
-    RemoteReply::Checked(index.and_then(|index| {
-        let is_intact = index.blocks.iter().all(|block| block.matches(&object[block.bytes.start as usize..block.bytes.end as usize]));
-        if is_intact { Ok(()) } else { Err("checksum mismatch".to_owned()) }
-    }))
 }
 
 /// Finds the first record of a batch that is at or after both `from` and `time`. It decompresses the batch.

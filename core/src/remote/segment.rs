@@ -10,7 +10,7 @@ use crate::wire::batch::Batch;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use std::ops::Range;
 
-const MAGIC: &[u8; 4] = b"KLS1";
+pub(super) const MAGIC: &[u8; 4] = b"KLS1";
 const BLOCK_ENTRY: usize = 8 + 4 + 8 + 4;
 const ABORTED_ENTRY: usize = 3 * 8;
 /// Smaller batches are copied together, because each piece of an upload has a cost.
@@ -65,6 +65,19 @@ impl Index {
             stable: Offset::UNKNOWN,
         };
         Ok(Self { blocks, aborted: aborted.as_chunks::<ABORTED_ENTRY>().0.iter().map(|entry| txn(entry)).collect() })
+    }
+
+    /// The segment's first offset, which follows the last whole entry. Before format version 10 it was only in the manifest.
+    pub(super) fn base(content: &[u8]) -> Option<Offset> {
+        let mut content = unseal(content, MAGIC).ok()?;
+        let count = content.try_get_u32().ok()? as usize;
+        let (_, rest) = content.get(count.checked_mul(BLOCK_ENTRY)?..)?.as_chunks::<ABORTED_ENTRY>();
+        rest.first_chunk().map(|bytes| Offset(i64::from_be_bytes(*bytes)))
+    }
+
+    /// The producers whose aborted transactions continue at `end`.
+    pub(super) fn aborted_across(&self, end: Offset) -> impl Iterator<Item = ProducerId> {
+        self.aborted.iter().filter(move |txn| txn.last >= end).map(|txn| txn.producer)
     }
 
     /// The blocks that end after `offset`.
@@ -143,6 +156,7 @@ impl SegmentBuilder {
             index.put_u32(block.crc);
         }
         self.aborted.values().flat_map(|txn| [txn.producer.0, txn.first.0, txn.last.0]).for_each(|number| index.put_i64(number));
+        index.put_i64(self.base.0);
         let (index, newest) = (seal(index), self.blocks.iter().map(|block| block.max_timestamp).max());
         let segment = RemoteSegment {
             base: self.base,

@@ -299,6 +299,20 @@ fn a_damaged_index_or_block_is_detected() {
 }
 
 #[test]
+fn a_segment_describes_itself_unless_it_is_damaged() {
+    let mut builder = SegmentBuilder::new(Offset(7), 250);
+    builder.extend(&[batch(10, 5, 10), batch(12, 3, 200)], &[aborted(4, 11)]);
+    let (segment, pieces) = builder.finish(NAME, Timestamp(99)).unwrap();
+    let (content, inspect) = (pieces.concat(), |content: Vec<u8>| super::Inspection::of(NAME, &content.into()).map(|it| it.segment));
+    assert_eq!(inspect(content.clone()), Ok(segment));
+    assert!(damaged(&content).all(|content| inspect(content).is_err()));
+
+    let (batches, index) = content.split_at(segment.bytes as usize);
+    let of_format_8 = [batches, &resealed(index, |it| it.truncate(it.len() - 8))].concat();
+    assert_eq!(inspect(of_format_8), Ok(RemoteSegment { base: Offset(10), index_bytes: segment.index_bytes - 8, ..segment }));
+}
+
+#[test]
 fn a_segment_needs_a_batch_but_no_timestamp() {
     let mut builder = SegmentBuilder::new(Offset::ZERO, 250);
     assert_eq!(builder.clone().finish(NAME, Timestamp(99)), None);
@@ -311,7 +325,8 @@ fn a_catalog_is_read_back_unless_it_is_damaged() {
     let configs = [("retention.ms".to_owned(), "1\n\"é".to_owned())].into();
     let tiered = CatalogTopic { name: "a".to_owned(), partitions: 3, replication_factor: 2, remote: Some(TOPIC), configs };
     let topics = vec![tiered.clone(), CatalogTopic { name: "b".to_owned(), remote: None, ..tiered.clone() }];
-    let catalog = Catalog { cluster: "c".to_owned(), time: Timestamp(5), defaults: tiered.configs, topics };
+    let catalog =
+        Catalog { cluster: "c".to_owned(), time: Timestamp(5), restored_from: Some(TOPIC.owner), defaults: tiered.configs, topics };
     let content = catalog.encode();
     assert_eq!(Catalog::decode(&content), Ok(catalog));
     assert!(damaged(&content).all(|content| Catalog::decode(&content).is_err()));
@@ -363,8 +378,9 @@ fn a_name_has_one_spelling() {
 #[test]
 fn a_listing_may_have_other_names() {
     let names = ["00000000000000000010", "notes.txt", "00000000000000000009", "99", "00000000000000000011#1"].map(str::to_owned);
-    assert_eq!(layout::newest(&names), Some(&names[0]));
+    assert_eq!(Vec::from_iter(layout::newest(&names)), [&names[0]]);
     assert_eq!(Vec::from_iter(layout::sequences(&names)), [10, 9]);
-    let groups = ["0000000002-00000000000000000005", "0000000001-00000000000000000900"].map(str::to_owned);
-    assert_eq!(layout::newest(&groups), Some(&groups[0]), "the leader epoch counts before the offset");
+    let groups =
+        ["0000000002-00000000000000000005", "0000000002-00000000000000000005-2", "0000000001-00000000000000000900"].map(str::to_owned);
+    assert_eq!(Vec::from_iter(layout::newest(&groups)), [&groups[0], &groups[1]], "the leader epoch counts before the offset");
 }

@@ -55,6 +55,12 @@ pub(super) struct Restore {
     /// Succeed even if a partition lacks records that the source has or had
     #[arg(long)]
     accept_incomplete: bool,
+    /// Succeed even if a committed transaction may be restored only in part
+    #[arg(long)]
+    accept_split_transactions: bool,
+    /// Do not download the segments first. Corrupt segments and split transactions then go unnoticed
+    #[arg(long)]
+    skip_verify: bool,
     /// How long to wait for the cluster at each step
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u32,
@@ -70,12 +76,14 @@ fn owner(text: &str) -> Result<Owner, &'static str> {
 
 impl Restore {
     pub(super) fn run(&self) -> Result<(), Failure> {
-        let (bucket, mut admin) = (self.bucket()?, self.bootstrap.admin()?);
+        let ((bucket, url), mut admin) = (self.bucket()?, self.bootstrap.admin()?);
         let options = Options {
             from: self.from,
             topics: self.topics.clone(),
             replication_factor: self.replicas,
             configs: self.configs.iter().cloned().collect(),
+            url: Some(url),
+            skips_verification: self.skip_verify,
             timeout: Duration::from_secs(self.timeout.into()),
         };
         let mut outcome = Ok(());
@@ -87,12 +95,12 @@ impl Restore {
         outcome.map_err(|error| error.lines.iter().map(|line| printable(line)).collect())
     }
 
-    fn bucket(&self) -> Result<Arc<dyn Bucket>, Failure> {
+    fn bucket(&self) -> Result<(Arc<dyn Bucket>, String), Failure> {
         let options: Vec<String> = self.options.iter().cloned().chain(self.url.iter().map(|url| format!("{URL}={url}"))).collect();
         let config = format::load(self.file.as_ref(), &options, false, |_| {})?.config;
         let missing = || vec![format!("no bucket is named; give a properties file that sets `{URL}`, or --url")];
         let (url, options) = remote::settings(&config).ok_or_else(missing)?;
-        remote::connect(&url, &options).map_err(|why| vec![why])
+        Ok((remote::connect(&url, &options).map_err(|why| vec![why])?, url))
     }
 
     async fn restore(&self, bucket: &dyn Bucket, admin: &mut Admin, options: &Options) -> Result<(), Error> {
@@ -109,12 +117,26 @@ impl Restore {
             })?;
         }
         self.print(&plan);
-        if self.accept_incomplete || plan.shortfalls.is_empty() {
-            plan.shortfalls.iter().for_each(|shortfall| eprintln!("klamm: warning: {}", printable(shortfall)));
-            return Ok(());
+        let mut lines = Vec::new();
+        for (problems, is_accepted, remedy) in [
+            (
+                plan.shortfalls,
+                self.accept_incomplete,
+                "the result differs from the source, so keep the source; --accept-incomplete accepts that",
+            ),
+            (
+                plan.splits,
+                self.accept_split_transactions,
+                "transactions may be restored only in part; --accept-split-transactions accepts that",
+            ),
+        ] {
+            if is_accepted {
+                problems.iter().for_each(|problem| eprintln!("klamm: warning: {}", printable(problem)));
+            } else if !problems.is_empty() {
+                lines.extend(problems.into_iter().chain([remedy.to_owned()]));
+            }
         }
-        plan.shortfalls.push("the result differs from the source, so keep the source; --accept-incomplete accepts that".to_owned());
-        Err(Error { lines: plan.shortfalls })
+        if lines.is_empty() { Ok(()) } else { Err(Error { lines }) }
     }
 
     fn print(&self, plan: &Plan) {

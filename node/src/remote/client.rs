@@ -15,6 +15,10 @@ use tracing::instrument::WithSubscriber as _;
 
 /// For one operation, including the retries of its requests.
 const TIME_LIMIT: Duration = Duration::from_mins(2);
+/// The progress of an upload cannot be observed. It gets 30 s, and the time that it takes at this rate. The core sends less at once after a failure.
+const UPLOAD_BYTES_PER_SECOND: u64 = 256 << 10;
+/// The store ends a download that makes no progress.
+const DOWNLOAD_LIMIT: Duration = Duration::from_hours(2);
 /// A system call cannot be cancelled. With this many operations past their time limit, new ones fail at once.
 const STUCK_MAX: usize = 4;
 const BLOCKING_THREADS_MAX: usize = 64;
@@ -76,6 +80,14 @@ impl Client {
         Err(RemoteFault::Failed(format!("the operation did not finish within {} s", limit.as_secs())))
     }
 
+    fn time_limit(&self, op: &RemoteOp) -> Duration {
+        if let RemoteOp::Put { content, .. } = op {
+            return Duration::from_secs(30 + content.iter().map(|piece| piece.len() as u64).sum::<u64>() / UPLOAD_BYTES_PER_SECOND);
+        }
+        let is_download = matches!(op, RemoteOp::Get { .. } | RemoteOp::GetRanges { .. } | RemoteOp::Inspect { .. });
+        if is_download && !self.store.is_folder() { DOWNLOAD_LIMIT } else { TIME_LIMIT }
+    }
+
     async fn run(self, op: RemoteOp) -> RemoteOutcome {
         if matches!(op, RemoteOp::Put { is_exclusive: true, .. }) {
             self.verify().await?;
@@ -105,7 +117,7 @@ impl Client {
 
 impl Bucket for Client {
     fn perform(&self, op: RemoteOp) -> Pin<Box<dyn Future<Output = RemoteOutcome> + Send>> {
-        let task = RUNTIME.spawn(self.clone().bounded(TIME_LIMIT, self.clone().run(op)));
+        let task = RUNTIME.spawn(self.clone().bounded(self.time_limit(&op), self.clone().run(op)));
         Box::pin(async { task.await.unwrap_or_else(|_| Err(panicked())) })
     }
 }

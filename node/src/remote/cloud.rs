@@ -15,7 +15,8 @@ use std::time::Duration;
 
 type Options = [(String, String)];
 
-pub(super) fn open(url: &Url, options: &Options, secrets: &Secrets) -> Result<Box<dyn ObjectStore>, String> {
+/// `timeout` limits each request as a whole, unless an option sets another.
+pub(super) fn open(url: &Url, options: &Options, timeout: &str, secrets: &Secrets) -> Result<Box<dyn ObjectStore>, String> {
     let name = url.host_str().filter(|name| !name.is_empty() && url.port().is_none());
     let name =
         name.ok_or_else(|| format!("invalid `{URL}`: expected a bucket name after `://`; set a server with `{OPTION_PREFIX}endpoint`"))?;
@@ -25,6 +26,7 @@ pub(super) fn open(url: &Url, options: &Options, secrets: &Secrets) -> Result<Bo
     drop(rustls::crypto::ring::default_provider().install_default());
     // The core retries too, and reports the failure meanwhile.
     let retry = RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(10), ..RetryConfig::default() };
+    let options = &[&[("timeout".to_owned(), timeout.to_owned())], options].concat();
     let built: Result<Box<dyn ObjectStore>, _> = match url.scheme() {
         "s3" => s3(options)?.with_bucket_name(name).with_retry(retry).build().map(|store| Box::new(store) as _),
         "gs" => google(options)?.with_bucket_name(name).with_retry(retry).build().map(|store| Box::new(store) as _),
@@ -35,8 +37,14 @@ pub(super) fn open(url: &Url, options: &Options, secrets: &Secrets) -> Result<Bo
 }
 
 fn s3(options: &Options) -> Result<AmazonS3Builder, String> {
-    let (mut builder, options) = (AmazonS3Builder::from_env(), parse::<S3Key>(options)?);
+    let options = parse::<S3Key>(options)?;
     let has = |key| options.iter().any(|(set, _)| *set == key);
+    let variables = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let variables = variables.filter(|(name, _)| name.starts_with("AWS_"));
+    let variables = variables.filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse::<S3Key>().ok()?, value)));
+    // A session token belongs to the keys in the environment.
+    let variables = variables.filter(|(key, _)| !(*key == S3Key::Token && has(S3Key::AccessKeyId)));
+    let mut builder = variables.fold(AmazonS3Builder::new(), |builder, (key, value)| builder.with_config(key, value));
     // Signing the payload takes a SHA-256 of it, which costs many times as much as a CRC. The signature covers the CRC's header.
     if !has(S3Key::UnsignedPayload) && std::env::var_os("AWS_UNSIGNED_PAYLOAD").is_none() {
         let checksum = builder.get_config_value(&S3Key::Checksum).unwrap_or_else(|| Checksum::CRC64NVME.to_string());

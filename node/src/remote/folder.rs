@@ -65,7 +65,7 @@ impl Folder {
     /// The library's listing omits a file that is deleted meanwhile, so it could miss both a manifest and its successor.
     pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let entries = match std::fs::read_dir(self.root.join(dir.as_ref())) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(Vec::new()),
             entries => entries?.collect::<io::Result<Vec<_>>>()?,
         };
         let mut names = Vec::new();

@@ -8,15 +8,21 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use klamm_core::config::remote::URL;
-use klamm_core::remote::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, check_segment, find_time};
+use klamm_core::remote::{Inspection, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt as _, PutMode};
 use reqwest::Url;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a download may go without receiving a byte.
+const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) struct Store {
     objects: Box<dyn ObjectStore>,
+    /// The same store, without a time limit that a large object on a slow link would exceed.
+    transfers: Box<dyn ObjectStore>,
     /// For `file://`.
     folder: Option<Arc<Folder>>,
     secrets: Secrets,
@@ -34,13 +40,14 @@ impl Store {
         let options: Vec<_> = options.iter().filter(|(_, value)| !value.is_empty()).cloned().collect();
         let secrets = Secrets::new(&options);
         if url.scheme() != "file" {
-            return Ok(Self { objects: cloud::open(&url, &options, &secrets)?, folder: None, secrets });
+            let open = |timeout| cloud::open(&url, &options, timeout, &secrets);
+            return Ok(Self { objects: open("30s")?, transfers: open("1day")?, folder: None, secrets });
         }
         if let Some((key, _)) = options.first() {
             return Err(format!("unknown option `{OPTION_PREFIX}{}`: file:// has no options", key.escape_debug()));
         }
         let folder = url.to_file_path().ok().and_then(Folder::new).ok_or_else(|| invalid("expected file:///PATH, with three slashes"))?;
-        Ok(Self { objects: folder.objects(), folder: Some(Arc::new(folder)), secrets })
+        Ok(Self { objects: folder.objects(), transfers: folder.objects(), folder: Some(Arc::new(folder)), secrets })
     }
 
     pub(super) fn is_folder(&self) -> bool {
@@ -52,7 +59,7 @@ impl Store {
             return tokio::task::spawn_blocking(move || find_time(&batch, time, from)).await.expect("the search does not panic");
         }
         let may_be_absent =
-            matches!(op, RemoteOp::Get { .. } | RemoteOp::GetRanges { .. } | RemoteOp::Check { .. } | RemoteOp::Copy { .. });
+            matches!(op, RemoteOp::Get { .. } | RemoteOp::GetRanges { .. } | RemoteOp::Inspect { .. } | RemoteOp::Copy { .. });
         let may_exist = matches!(op, RemoteOp::Put { is_exclusive: true, .. });
         self.checked(op).await.map_err(|error| {
             if may_be_absent && errors::is_missing_object(&error) {
@@ -78,39 +85,60 @@ impl Store {
         match op {
             RemoteOp::Put { key, content, is_exclusive } => {
                 let mode = if is_exclusive { PutMode::Create } else { PutMode::Overwrite };
-                self.objects.put_opts(&Path::parse(&key)?, content.into_iter().collect(), mode.into()).await?;
+                self.transfers.put_opts(&Path::parse(&key)?, content.into_iter().collect(), mode.into()).await?;
                 if let Some(folder) = &self.folder {
                     folder.run(move |folder| folder.make_private(&key)).await?;
                 }
             }
-            RemoteOp::Get { key } => return self.objects.get(&Path::parse(key)?).await?.bytes().await.map(RemoteReply::Content),
+            RemoteOp::Get { key } => return self.get(Path::parse(key)?).await.map(RemoteReply::Content),
             RemoteOp::GetRanges { key, ranges } => return self.get_ranges(Path::parse(key)?, ranges).await.map(RemoteReply::Ranges),
-            RemoteOp::Check { key, segment } => {
-                return Ok(check_segment(&segment, &self.objects.get(&Path::parse(key)?).await?.bytes().await?));
+            RemoteOp::Inspect { key, name } => {
+                return Ok(RemoteReply::Inspected(Inspection::of(name, &self.get(Path::parse(key)?).await?).map(Box::new)));
             }
             RemoteOp::List { dir } => return self.list(Path::parse(dir)?).await.map(RemoteReply::Names),
             RemoteOp::Delete { keys } => self.delete(stream::iter(keys).map(|key| Ok(Path::parse(key)?)).boxed()).await?,
             RemoteOp::DeleteAll { dir } => self.delete_all(Path::parse(dir)?).await?,
-            RemoteOp::Copy { from, to } => self.objects.copy(&Path::parse(from)?, &Path::parse(to)?).await?,
+            RemoteOp::Copy { from, to } => self.transfers.copy(&Path::parse(from)?, &Path::parse(to)?).await?,
             RemoteOp::FindTime { .. } => unreachable!("not a request to the store"),
         }
         Ok(RemoteReply::Done)
     }
 
-    async fn get_ranges(&self, path: Path, ranges: Vec<Range<u64>>) -> Result<Vec<Bytes>, Error> {
+    /// A blocked read of a folder cannot be cancelled, so the client limits it.
+    async fn unless_idle<T>(&self, step: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         if self.is_folder() {
-            return self.objects.get_ranges(&path, &ranges).await;
+            return step.await;
         }
-        // For other stores, the library would return slices of one buffer, which the last of them would keep in memory.
+        let idle = |_| errors::generic(std::io::Error::other(format!("the store has sent nothing for {} s", IDLE_LIMIT.as_secs())));
+        tokio::time::timeout(IDLE_LIMIT, step).await.map_err(idle)?
+    }
+
+    async fn get(&self, path: Path) -> Result<Bytes, Error> {
+        let object = self.unless_idle(self.transfers.get(&path)).await?;
+        if self.is_folder() {
+            return object.bytes().await;
+        }
+        let (mut content, mut body) = (Vec::with_capacity(object.meta.size.min(1 << 30) as usize), object.into_stream());
+        while let Some(chunk) = self.unless_idle(body.try_next()).await? {
+            content.extend_from_slice(&chunk);
+        }
+        Ok(content.into())
+    }
+
+    async fn get_ranges(&self, path: Path, ranges: Vec<Range<u64>>) -> Result<Vec<Bytes>, Error> {
+        // The library would return slices of one buffer, which the last of them would keep in memory.
+        if self.is_folder() {
+            return stream::iter(ranges).then(|range| self.objects.get_range(&path, range)).try_collect().await;
+        }
         let whole = ranges.first().zip(ranges.last()).map(|(first, last)| first.start..last.end);
-        let mut body = self.objects.get_opts(&path, GetOptions::new().with_range(whole)).await?.into_stream();
+        let mut body = self.unless_idle(self.transfers.get_opts(&path, GetOptions::new().with_range(whole))).await?.into_stream();
         let (mut parts, mut chunk) = (Vec::new(), Some(Bytes::new()));
         for len in ranges.iter().map(|range| (range.end - range.start) as usize) {
             let mut part = Vec::with_capacity(len);
             while let Some(rest) = chunk.as_mut().filter(|_| part.len() < len) {
                 part.extend_from_slice(&rest.split_to(rest.len().min(len - part.len())));
                 if rest.is_empty() {
-                    chunk = body.try_next().await?;
+                    chunk = self.unless_idle(body.try_next()).await?;
                 }
             }
             parts.push(part.into());

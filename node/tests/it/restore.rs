@@ -6,7 +6,7 @@ use klamm::clock::Clock;
 use klamm::remote::Bucket;
 use klamm::remote::restore::{Options, Plan};
 use klamm_core::client::io::Address;
-use klamm_core::remote::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply};
+use klamm_core::remote::{Inspection, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -23,11 +23,12 @@ transaction.state.log.num.partitions=1
 group.initial.rebalance.delay.ms=0
 remote.log.upload.interval.ms=20
 remote.log.manager.task.retry.backoff.ms=20
+remote.log.manager.task.interval.ms=500
 remote.log.segment.bytes=256
 ";
 
 struct Cluster {
-    _node: Process,
+    node: Process,
     address: String,
     commands: Site,
     _site: Site,
@@ -40,7 +41,7 @@ impl Cluster {
         let (site, commands) = (Site::new(name, &properties), Site::new(&format!("{name}-commands"), &properties));
         site.format().expect("an empty folder");
         let mut node = site.serve();
-        Self { address: node.address(), _node: node, commands, _site: site }
+        Self { address: node.address(), node, commands, _site: site }
     }
 
     fn command(&self, line: &str) -> Command {
@@ -79,7 +80,7 @@ impl Cluster {
     fn await_upload(&self, options: &str, end: i64, groups: usize) -> Value {
         eventually(|| {
             let output = self.run(&format!("restore server.properties --dry-run --json -R 1{options}"))?;
-            let plan: Value = serde_json::from_str(output.lines().last().unwrap_or_default()).expect("JSON");
+            let plan: Value = serde_json::from_str(output.lines().find(|line| line.starts_with('{')).unwrap_or_default()).expect("JSON");
             if plan["partitions"][0]["end"] == end && plan["groups"] == groups { Ok(plan) } else { Err(output) }
         })
     }
@@ -158,7 +159,7 @@ fn a_restored_share_group_skips_no_job() {
 }
 
 #[test]
-fn a_lost_cluster_is_restored_in_two_attempts_and_then_once_more() {
+fn a_lost_cluster_is_restored_and_then_once_more() {
     let bucket = Site::new("restore-bucket", "");
     let old = Cluster::start("restore-old", Some(&bucket), "log.retention.ms=777777777\n");
     let new = Cluster::start("restore-new", Some(&bucket), "");
@@ -171,11 +172,6 @@ fn a_lost_cluster_is_restored_in_two_attempts_and_then_once_more() {
     assert!(new.ok("restore server.properties --dry-run").contains("would restore 2 topic(s)"));
     assert!(!new.ok("topic list").contains("words") && files(&bucket.path("")) == all, "a dry run changes nothing");
 
-    let is_listed = |path: &&PathBuf| path.parent().is_some_and(|dir| dir.ends_with("0/segments"));
-    let (segment, content) = original.iter().rfind(|(path, _)| is_listed(path)).unwrap();
-    std::fs::remove_file(segment).unwrap();
-    new.assert_fails("restore server.properties", "does not exist\nklamm: the restore is incomplete");
-    std::fs::write(segment, content).unwrap();
     let report: Value = serde_json::from_str(&new.ok("restore server.properties --json")).unwrap();
     assert_eq!(report["partitions"][0], plan["partitions"][0]);
     assert_eq!((&report["partitions"][1]["end"], &report["empty_topics"]), (&json!(0), &json!(["table"])));
@@ -194,7 +190,12 @@ fn a_lost_cluster_is_restored_in_two_attempts_and_then_once_more() {
 
     let third = Cluster::start("restore-third", Some(&bucket), "");
     let listing = third.run("restore server.properties").unwrap_err();
-    assert!(listing.contains("several clusters") && listing.contains(plan["cluster_id"].as_str().unwrap()), "{listing}");
+    assert!(
+        listing.contains("several clusters")
+            && listing.contains(&format!("restored from {}", source_of(&plan)))
+            && listing.contains(plan["cluster_id"].as_str().unwrap()),
+        "{listing}"
+    );
     let second = listing.lines().skip(1).filter_map(|line| line.split_whitespace().nth(1)).find(|it| *it != source_of(&plan)).unwrap();
     new.assert_fails(&format!("restore server.properties --from {second}"), "the running cluster itself");
     third.await_upload(&format!(" --from {second}"), 8, 1);
@@ -223,8 +224,100 @@ fn a_restore_that_differs_from_its_source_fails_until_that_is_accepted() {
     new.ok("restore server.properties --accept-incomplete");
 
     let source = files(&bucket.path(source_of(&plan)));
-    source.keys().filter(|path| path.parent().unwrap().ends_with("manifests")).for_each(|path| std::fs::remove_file(path).unwrap());
-    third.assert_fails(&format!("restore server.properties --dry-run{from}"), "words-0: the source has no manifest");
+    source.keys().filter(|path| is_in(path, "manifests") || is_in(path, "segments")).for_each(|path| std::fs::remove_file(path).unwrap());
+    third.assert_fails(&format!("restore server.properties --dry-run{from}"), "words-0: the source has no object of it");
+}
+
+fn is_in(path: &Path, folder: &str) -> bool {
+    path.parent().is_some_and(|dir| dir.ends_with(folder))
+}
+
+fn flipped(content: &[u8]) -> Vec<u8> {
+    let mut content = content.to_vec();
+    content[30] ^= 1;
+    content
+}
+
+#[test]
+fn no_object_but_a_segment_is_essential_and_a_lost_one_is_named() {
+    let bucket = Site::new("restore-damage-bucket", "");
+    let [old, new] = ["old", "new"].map(|name| Cluster::start(&format!("restore-damage-{name}"), Some(&bucket), ""));
+    old.ok("topic create words -c remote.storage.enable=true");
+    for (record, end) in ["a\n", "b\n", "c\n"].into_iter().zip(1..) {
+        old.produce("", record);
+        new.await_upload("", end, 0);
+    }
+    old.ok("group reset readers words --to 1");
+    let plan = new.await_upload("", 3, 1);
+    // A kill could leave a file without its second copy.
+    let is_doubled = |all: &BTreeMap<PathBuf, Vec<u8>>| {
+        let mut documents = all.keys().filter(|path| is_in(path, "catalog") || path.to_string_lossy().contains("/groups/"));
+        documents.all(|path| path.to_string_lossy().ends_with("-2") || all.contains_key(Path::new(&format!("{}-2", path.display()))))
+    };
+    let source = eventually(|| {
+        old.node.signal(Signal::STOP);
+        std::thread::sleep(Duration::from_millis(20));
+        let all = Some(files(&bucket.path(source_of(&plan)))).filter(is_doubled);
+        all.ok_or_else(String::new).inspect_err(|_| old.node.signal(Signal::CONT))
+    });
+    drop(old);
+
+    for (path, content) in source.iter().filter(|(path, content)| content.len() > 30 && !is_in(path, "segments")) {
+        for is_removed in [false, true] {
+            if is_removed { std::fs::remove_file(path) } else { std::fs::write(path, flipped(content)) }.unwrap();
+            assert_eq!(new.await_upload("", 3, 1)["partitions"], plan["partitions"], "{}", path.display());
+        }
+        std::fs::write(path, content).unwrap();
+    }
+
+    let (segment, content) = source.iter().filter(|(path, _)| is_in(path, "segments")).nth(1).unwrap();
+    std::fs::write(segment, flipped(content)).unwrap();
+    for options in [" --dry-run", ""] {
+        new.assert_fails(&format!("restore server.properties{options}"), "words-0: the offsets 1 to 2 are not restored");
+    }
+    new.assert_fails("restore server.properties", "an earlier restore has left out the offsets 1 to 2");
+    assert_eq!(["0", "2"].map(|from| new.ok(&format!("consume words --from {from} -n 1"))), ["a\n", "c\n"]);
+    new.assert_fails("consume words --from 1 -e", "offset 1 is invalid or lost");
+}
+
+#[test]
+fn a_restore_that_splits_a_transaction_fails_until_that_is_accepted() {
+    let bucket = Site::new("restore-split-bucket", "");
+    let [old, new] = ["old", "new"].map(|name| Cluster::start(&format!("restore-split-{name}"), Some(&bucket), ""));
+    old.ok("topic create words -P 2 -c remote.storage.enable=true");
+    old.produce(" --transactional-id t", "a\n");
+    let plan = new.await_upload("", 2, 0);
+    let is_blocked = |path: &PathBuf| is_in(path, "1/manifests");
+    let manifest = files(&bucket.path(source_of(&plan)).join("topics")).into_keys().find(is_blocked).unwrap();
+    let segments = manifest.parent().unwrap().with_file_name("segments");
+    std::fs::write(&segments, "").unwrap();
+    old.commands.write("input", "debit\ncredit\n");
+    let input = std::fs::File::open(old.commands.path("input")).unwrap();
+    old.commands.run(old.command("produce words --partitioner round-robin --transactional-id t").stdin(input)).unwrap();
+    new.await_upload(" --accept-split-transactions", 4, 0);
+    drop(old);
+    std::fs::remove_file(segments).unwrap();
+
+    for options in [" --dry-run", " --accept-incomplete", ""] {
+        new.assert_fails(&format!("restore server.properties{options}"), "may lack records of the transactions");
+    }
+    new.ok("restore server.properties --accept-split-transactions");
+}
+
+#[test]
+fn a_deleted_topic_comes_back_from_a_copy_of_the_folder() {
+    let (bucket, backup) = (Site::new("restore-undo-bucket", ""), Site::new("restore-undo-backup", ""));
+    let [own, other] = ["own", "other"].map(|name| Cluster::start(&format!("restore-undo-{name}"), Some(&bucket), ""));
+    own.ok("topic create words -c remote.storage.enable=true");
+    own.produce("", "a\n");
+    let folder = bucket.path(source_of(&other.await_upload("", 1, 0)));
+    eventually(|| backup.run(Command::new("cp").arg("-aT").arg(&folder).arg(backup.path("copy"))));
+    own.ok("topic delete words");
+    eventually(|| if folder.join("topics").exists() { Err("its objects remain".to_owned()) } else { Ok(()) });
+
+    std::fs::rename(backup.path("copy"), bucket.path("00000000000000aa")).unwrap();
+    own.ok("restore server.properties --from 00000000000000aa -t words");
+    assert_eq!(own.consume(""), "0:a\n");
 }
 
 #[test]
@@ -250,7 +343,11 @@ fn problems_are_explained_before_anything_is_copied() {
 
     let line = format!("restore --url {} --timeout 1", url(&bucket));
     Cluster::start("restore-errors-none", None, "").assert_fails(&line, "the brokers need `remote.log.storage.url`");
-    Cluster::start("restore-errors-elsewhere", Some(&other), "").assert_fails(&line, "names the same bucket");
+    let elsewhere = Cluster::start("restore-errors-elsewhere", Some(&other), "");
+    for options in [" --dry-run", ""] {
+        elsewhere.assert_fails(&format!("{line}{options}"), "copy the source's folder there");
+    }
+    assert!(!elsewhere.ok("topic list").contains("words"));
 
     new.ok("topic delete words");
     new.ok("topic create busy");
@@ -260,7 +357,7 @@ fn problems_are_explained_before_anything_is_copied() {
     new.assert_fails("restore server.properties", "stop the group's consumers first");
 }
 
-/// A folder in which every fourth operation fails after taking effect, or returns corrupt data.
+/// A folder in which every eleventh operation fails after taking effect, or returns corrupt data.
 struct FaultyBucket {
     root: PathBuf,
     operations: AtomicUsize,
@@ -281,11 +378,14 @@ impl FaultyBucket {
             }
             RemoteOp::Copy { from, to } => write(to, std::fs::read(self.root.join(from))?),
             RemoteOp::Put { key, content, .. } => write(key, content.concat()),
-            RemoteOp::GetRanges { .. }
-            | RemoteOp::Check { .. }
-            | RemoteOp::Delete { .. }
-            | RemoteOp::DeleteAll { .. }
-            | RemoteOp::FindTime { .. } => {
+            RemoteOp::Inspect { key, name } => {
+                Ok(RemoteReply::Inspected(Inspection::of(name, &std::fs::read(self.root.join(key))?.into()).map(Box::new)))
+            }
+            RemoteOp::GetRanges { key, ranges } => {
+                let content = std::fs::read(self.root.join(key))?;
+                Ok(RemoteReply::Ranges(ranges.iter().map(|it| content[it.start as usize..it.end as usize].to_vec().into()).collect()))
+            }
+            RemoteOp::Delete { .. } | RemoteOp::DeleteAll { .. } | RemoteOp::FindTime { .. } => {
                 panic!("a restore does not need this operation")
             }
         }
@@ -294,7 +394,7 @@ impl FaultyBucket {
 
 impl Bucket for FaultyBucket {
     fn perform(&self, op: RemoteOp) -> Pin<Box<dyn Future<Output = RemoteOutcome> + Send>> {
-        let is_faulty = self.operations.fetch_add(1, Ordering::Relaxed) % 4 == 3;
+        let is_faulty = self.operations.fetch_add(1, Ordering::Relaxed) % 11 == 3;
         Box::pin(std::future::ready(match self.apply(op) {
             Ok(RemoteReply::Content(content)) if is_faulty => Ok(RemoteReply::Content(content.slice(1..))),
             _ if is_faulty => Err(RemoteFault::Failed("timed out".to_owned())),

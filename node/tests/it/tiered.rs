@@ -1,5 +1,6 @@
 //! Tiered storage in a real process, with a folder as its bucket. `.ci/checks/tiered.py` has a real S3 server.
 
+mod damage;
 mod mishaps;
 mod ownership;
 mod read_ahead;

@@ -3,8 +3,8 @@
 
 use super::Oracle;
 use super::replica::Held;
-use crate::plan::TieringKnobs;
 use crate::plan::current::Plan;
+use crate::plan::{Retention, TieringKnobs};
 use crate::workload::tiering::Uploaded;
 use crate::world::bucket::{Bucket, Change, Objects};
 use klamm_core::broker::View;
@@ -23,6 +23,9 @@ use std::ops::Range;
 
 /// Two that the metadata has recorded, and the next one.
 const GENERATIONS_MAX: usize = 3;
+
+/// After this many refused manifests, a leader may delete segments before it has committed that.
+const REFUSALS: u32 = 4;
 
 /// What is known of the bucket.
 #[derive(Debug)]
@@ -87,10 +90,10 @@ fn is_needed(manifest: &Manifest, kind: &str, name: &str) -> bool {
 }
 
 /// A partition's newest manifest.
-pub(super) fn load_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<Option<Manifest>, String> {
+fn load_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<Option<Manifest>, String> {
     let (mut loader, mut op) = ManifestLoader::start(dir);
     loop {
-        match loader.advance(objects.perform(op))? {
+        match loader.advance(objects.perform_undamaged(op))? {
             LoadStep::Next(next, request) => (loader, op) = (next, request),
             LoadStep::Done(manifest) => return Ok(manifest),
         }
@@ -115,8 +118,15 @@ impl Oracle {
     /// Gives the run a bucket, if its plan has one.
     pub(crate) fn follow_bucket(&mut self, plan: &Plan, uploaded: Uploaded) {
         plan.tiering.iter().for_each(|_| uploaded.add_bucket());
+        let bucket = |knobs: TieringKnobs| {
+            // Nobody else frees space, and a rebuilt manifest may bring back the deleted records of its first segment.
+            let expires = plan.trim.is_some_and(|trim| matches!(trim.retention, Some(Retention::Ms(_))));
+            let mut objects = Objects::default();
+            objects.damages_manifest_at = knobs.damaged_at.filter(|_| plan.nodes > 1 && plan.trim.is_none());
+            Bucket::new(plan.seed, TieringKnobs { full_at: knobs.full_at.filter(|_| expires), ..knobs }, objects)
+        };
         let tiers = |knobs: TieringKnobs| Tiers {
-            bucket: Bucket::new(plan.seed, knobs, Objects::default()),
+            bucket: bucket(knobs),
             uploaded,
             now: 0,
             wall: Timestamp(0),
@@ -162,7 +172,8 @@ impl Oracle {
         let is_current = self.tiers.is_some() && self.newest.1.topic_by_id(partition.id.topic).is_some();
         let is_tiered = || view.image().properties(&Resource::topic(&partition.topic)).get(ORIGIN) == Some(&Origin::Created.to_string());
         let end = self.uploaded(partition.id);
-        if is_current && start > end && is_tiered() && !self.may_lose(&self.newest.1, partition.id) {
+        let has_expired = || self.tiers.as_ref().is_some_and(|tiers| self.is_expired(tiers, partition.id, end..start));
+        if is_current && start > end && is_tiered() && !self.may_lose(&self.newest.1, partition.id) && !has_expired() {
             return Err(format!("the local log starts at {start}, but the bucket has only the records below {end}"));
         }
         let mut folders = self.tiers.iter().flat_map(|tiers| tiers.folders.iter());
@@ -186,8 +197,14 @@ impl Oracle {
                 let verdict = self.see_change(&mut tiers, objects, &key, change);
                 self.found.extend(verdict.err().map(|what| format!("bucket: {what}")));
             }
+            // The operator raises the quota if no segment will expire.
+            let will_expire = |((remote, _), folder): (&(RemoteTopicId, _), &Folder)| {
+                let is_live = self.newest.1.tiered_topics().any(|(_, id)| id == *remote);
+                is_live && !folder.manifest.segments().is_empty() && !self.may_lose(&self.newest.1, folder.id)
+            };
+            objects.is_full = objects.is_full && tiers.folders.iter().any(will_expire);
             if tiers.copy.0.take_if(|at| *at <= now).is_some() {
-                tiers.copy.1 = Some(objects.clone());
+                tiers.copy.1 = Some(objects.without_faults());
             }
         });
         self.tiers = Some(tiers);
@@ -200,16 +217,27 @@ impl Oracle {
         let verdict = match change {
             Change::Created if kind == "manifests" => self.see_manifest(tiers, objects, &topic, folder),
             Change::Replaced => Err(format!("an object was overwritten [{key}]")),
-            Change::Deleted if is_needed => Err(format!("an object was deleted that the newest manifest needs [{key}]")),
+            Change::Deleted if is_needed && !self.frees_space(tiers, objects, &topic, folder, name) => {
+                Err(format!("an object was deleted that the newest manifest needs [{key}]"))
+            }
             Change::Created | Change::Deleted => Ok(()),
         };
         verdict.map_err(|what| format!("{topic}-{}: {what}", folder.1))
     }
 
+    /// Whether a listed segment may go because the bucket seems full, and retention or DeleteRecords has passed it.
+    fn frees_space(&self, tiers: &Tiers, objects: &Objects, topic: &str, key: (RemoteTopicId, PartitionIndex), name: &str) -> bool {
+        let Folder { id, manifest, .. } = &tiers.folders[&key];
+        let from = tiers.deletions.get(&(topic.to_owned(), key.1)).copied().unwrap_or_default().max(manifest.start());
+        let segment = manifest.segments().iter().find(|segment| Some(segment.name) == SegmentName::parse(name));
+        let is_deleted = |segment: &RemoteSegment| segment.end <= from || self.is_expired(tiers, *id, from..segment.end);
+        objects.refusals(&PartitionDir::new(key.0, key.1).manifests()) >= REFUSALS
+            && segment.is_some_and(|segment| self.may_lose(&self.newest.1, *id) || is_deleted(segment))
+    }
+
     fn see_manifest(&mut self, tiers: &mut Tiers, objects: &mut Objects, topic: &str, key: (RemoteTopicId, PartitionIndex)) -> Verdict {
         let id = PartitionId { topic: self.newest.1.topic(topic).expect("it is tiered").id, index: key.1 };
-        let (dir, may_lose) = (PartitionDir::new(key.0, key.1), self.may_lose(&self.newest.1, id));
-        let manifest = load_manifest(objects, dir)?.ok_or("all manifests were deleted")?;
+        let manifest = load_manifest(objects, PartitionDir::new(key.0, key.1))?.ok_or("all manifests were deleted")?;
         // What a topic has deleted before its first manifest is checked as a local start.
         let first = || Folder {
             id,
@@ -218,13 +246,29 @@ impl Oracle {
             batches: SortedMap::new(),
             damaged: None,
         };
-        let folder = tiers.folders.entry(key).or_insert_with(first);
+        let mut folder = tiers.folders.remove(&key).unwrap_or_else(first);
+        let verdict = self.see_segments(tiers, objects, topic, key, (&mut folder, manifest));
+        tiers.folders.insert(key, folder);
+        verdict
+    }
+
+    fn see_segments(
+        &mut self,
+        tiers: &mut Tiers,
+        objects: &mut Objects,
+        topic: &str,
+        key: (RemoteTopicId, PartitionIndex),
+        (folder, manifest): (&mut Folder, Manifest),
+    ) -> Verdict {
+        let (id, dir, may_lose) = (folder.id, PartitionDir::new(key.0, key.1), self.may_lose(&self.newest.1, folder.id));
         let before = std::mem::replace(&mut folder.manifest, manifest.clone());
-        let was_damaged = folder.damaged.take_if(|segment| !manifest.lists(segment.name)).is_some();
+        // An older manifest may be all that remains.
+        let was_damaged =
+            folder.damaged.take_if(|segment| !manifest.lists(segment.name)).is_some() || objects.has_damaged(&dir.manifests());
         let mut next = None;
         for segment in manifest.segments() {
             let expected = next.replace(segment.end).unwrap_or(manifest.start().min(segment.base));
-            if segment.base < expected || (segment.base > expected && !may_lose) {
+            if segment.base < expected || (segment.base > expected && !may_lose && !self.is_expired(tiers, id, expected..segment.base)) {
                 return Err(format!("a segment begins at offset {}, but the records before it end at {expected}", segment.base));
             }
             for batch in if folder.verified.insert(segment.name) { batches_of(objects, dir, segment)? } else { Vec::new() } {
@@ -297,14 +341,17 @@ impl Oracle {
             }
         }
         tiers.bucket.at(tiers.now, |objects| {
-            let (mut dirs, mut generations) = (SortedSet::new(), 0);
+            let (mut versions, mut generations) = (SortedMap::new(), 0);
             let mut is_leaked = |key: &&String| match parse(key) {
                 Some((folder, kind, name)) => !live.contains_key(&folder.0) || !is_needed(&tiers.folders[&folder].manifest, kind, name),
                 None if key.split_once('/').is_some_and(|(_, name)| Generation::parse(name).is_some()) => {
                     generations += 1;
                     generations > GENERATIONS_MAX
                 }
-                None => !dirs.insert(key.rsplit_once('/').map(|(dir, _)| dir.to_owned())),
+                None if key.contains("/uploads/") => false,
+                None => key.rsplit_once('/').is_some_and(|(dir, name)| {
+                    *versions.entry(dir.to_owned()).or_insert_with(|| layout::version(name).to_owned()) != layout::version(name)
+                }),
             };
             if let Some(key) = objects.keys().find(&mut is_leaked) {
                 return Some(format!("the bucket has an object that nothing needs [{key}]"));

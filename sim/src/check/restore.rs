@@ -1,11 +1,11 @@
 //! What a cluster must serve that is restored from the bucket as it was at one moment of the load.
 
 use super::Oracle;
-use super::bucket::{load_manifest, published_offsets};
+use super::bucket::published_offsets;
 use crate::world::bucket::Objects;
 use klamm_core::id::{Offset, PartitionIndex};
-use klamm_core::remote::Catalog;
 use klamm_core::remote::layout::PartitionDir;
+use klamm_core::remote::{Catalog, LoadStep, Manifest, Rebuilder};
 use klamm_core::wire::batch::BatchHeader;
 use klamm_core::wire::records::marker::Marker;
 use std::ops::Range;
@@ -21,6 +21,16 @@ pub(crate) struct Expected {
     pub(crate) groups: Vec<(String, Offset)>,
 }
 
+fn rebuild_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<Option<Manifest>, String> {
+    let (mut rebuilder, mut op) = Rebuilder::start(dir, Offset::ZERO);
+    loop {
+        match rebuilder.advance(objects.perform(op))? {
+            LoadStep::Next(next, request) => (rebuilder, op) = (next, request),
+            LoadStep::Done(manifest) => return Ok(manifest),
+        }
+    }
+}
+
 impl Oracle {
     /// The bucket at that moment, and its partitions. `None` if the run restores nothing, or the bucket had no catalog yet.
     pub(crate) fn take_lost_bucket(&mut self) -> Result<Option<(Objects, Vec<Expected>)>, String> {
@@ -31,7 +41,7 @@ impl Oracle {
         let (catalog, groups, mut all) = (Catalog::decode(catalog)?, published_offsets(&objects)?, Vec::new());
         for (topic, remote) in catalog.topics.iter().filter_map(|topic| Some((topic, topic.remote?))) {
             for index in (0..topic.partitions).map(PartitionIndex) {
-                let manifest = load_manifest(&mut objects, PartitionDir::new(remote, index))?;
+                let manifest = rebuild_manifest(&mut objects, PartitionDir::new(remote, index))?;
                 let offsets = manifest.map_or(Offset::ZERO..Offset::ZERO, |it| it.start()..it.end());
                 let groups = groups.iter().filter(|row| (row.topic, row.partition) == (remote, index));
                 let groups = groups.map(|row| (row.group.clone(), row.offset.min(offsets.end))).collect();

@@ -209,7 +209,9 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::FailedCommitTrusted | M::UploadPastLso | M::RemoteChecksumIgnored | M::OrphanCheckTakesUploads => Profile::Tiering,
         M::OrphansStay | M::DeletedTopicStays | M::UploadAwaitedForever | M::RemoteSearchBlocks => Profile::Tiering,
         M::RemoteGapNotCrossed | M::SearchBlamesDisk => Profile::Tiering,
-        M::BucketNotIdentified | M::ForeignWriterIgnored | M::UploadNotReadBack => Profile::Tiering,
+        M::BucketNotIdentified | M::ForeignWriterIgnored | M::UploadNotReadBack | M::ManifestNotRebuilt | M::DeletionAwaitsWrite => {
+            Profile::Tiering
+        }
         M::GrantedAhead | M::GrownAhead | M::ElrOutlivesMinimum => Profile::Metadata,
         _ => Profile::General,
     }

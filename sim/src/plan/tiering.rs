@@ -35,9 +35,13 @@ pub struct TieringKnobs {
     /// From when until when the brokers reach another bucket, in ns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub swap: Option<(u64, u64, WrongBucket)>,
-    /// In a cluster of one node, the first segment that is committed after this time is lost or corrupted, in ns.
+    /// An object is lost or corrupted after this time, in ns. In a cluster of one node, it is the next segment that is committed. In other clusters, it
+    /// is the next manifest that is read, unless the run deletes records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damaged_at: Option<u64>,
+    /// From this time on, in ns, the bucket refuses writes until a segment is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub full_at: Option<u64>,
 }
 
 /// What the brokers reach instead of their bucket.
@@ -71,6 +75,7 @@ pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
         lost_at: rng.random_ratio(2, 3).then(|| rng.random_range(2 * SECOND..LOAD)),
         swap: mistakes.random_bool(0.5).then(|| (swap, swap + mistakes.random_range(4 * SECOND..10 * SECOND), wrong)),
         damaged_at: Some(mistakes.random_range(0..LOAD)),
+        full_at: mistakes.random_bool(0.75).then(|| mistakes.random_range(4 * SECOND..LOAD)),
     })
 }
 

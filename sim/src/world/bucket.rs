@@ -1,11 +1,11 @@
-//! An object store with delays, throttling, outages, corrupt reads, and writes that take effect long after they have timed out. For a while, the
+//! An object store with delays, throttling, outages, a quota, lost objects, corrupt reads, and writes that take effect long after they have timed out. For a while, the
 //! brokers may reach a wrong one instead.
 
 use crate::plan::{SECOND, TieringKnobs, WrongBucket};
 use crate::random::Random as _;
 use bytes::Bytes;
 use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::remote::{Generation, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, check_segment, find_time};
+use klamm_core::remote::{Generation, Inspection, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
 use klamm_core::rng::{self, Rng};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -27,11 +27,39 @@ pub(crate) enum Change {
 pub(crate) struct Objects {
     by_key: SortedMap<String, Bytes>,
     changes: Vec<(String, Change)>,
+    /// The key and the former content of the object that was damaged.
+    original: Option<(String, Bytes)>,
+    /// The next manifest that is read after this time is damaged first.
+    pub(crate) damages_manifest_at: Option<u64>,
+    pub(crate) is_full: bool,
+    /// The writes of manifests that have failed, by folder.
+    refusals: SortedMap<String, u32>,
 }
 
 impl Objects {
     pub(crate) fn get(&self, key: &str) -> Option<&Bytes> {
         self.by_key.get(key)
+    }
+
+    /// Like `perform`, but reads what the damaged object was.
+    pub(crate) fn perform_undamaged(&mut self, op: RemoteOp) -> RemoteOutcome {
+        match (&self.original, &op) {
+            (Some((damaged, content)), RemoteOp::Get { key }) if damaged == key => Ok(RemoteReply::Content(content.clone())),
+            _ => self.perform(op),
+        }
+    }
+
+    /// A copy that is not full, and suffers no further damage.
+    pub(crate) fn without_faults(&self) -> Self {
+        Self { by_key: self.by_key.clone(), ..Self::default() }
+    }
+
+    pub(crate) fn has_damaged(&self, dir: &str) -> bool {
+        self.original.as_ref().is_some_and(|(key, _)| key.starts_with(dir))
+    }
+
+    pub(crate) fn refusals(&self, dir: &str) -> u32 {
+        self.refusals.get(dir).copied().unwrap_or(0)
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &String> {
@@ -57,7 +85,9 @@ impl Objects {
                 let within = |at: u64| object.len().min(at as usize);
                 return Ok(RemoteReply::Ranges(ranges.iter().map(|range| object.slice(within(range.start)..within(range.end))).collect()));
             }
-            RemoteOp::Check { key, segment } => return Ok(check_segment(&segment, self.get(&key).ok_or(RemoteFault::NotFound)?)),
+            RemoteOp::Inspect { key, name } => {
+                return Ok(RemoteReply::Inspected(Inspection::of(name, self.get(&key).ok_or(RemoteFault::NotFound)?).map(Box::new)));
+            }
             RemoteOp::List { dir } => {
                 let names = self.below(&dir).filter_map(|key| key[dir.len()..].split('/').find(|part| !part.is_empty()));
                 // No order is promised.
@@ -71,6 +101,7 @@ impl Objects {
     }
 
     fn put(&mut self, key: String, content: Bytes) {
+        self.original.take_if(|(damaged, _)| *damaged == key);
         let before = self.by_key.insert(key.clone(), content.clone());
         if before.as_ref() != Some(&content) {
             self.changes.push((key, if before.is_some() { Change::Replaced } else { Change::Created }));
@@ -78,12 +109,14 @@ impl Objects {
     }
 
     fn delete(&mut self, keys: Vec<String>) {
-        let existing = keys.into_iter().filter(|key| self.by_key.remove(key).is_some());
-        self.changes.extend(existing.map(|key| (key, Change::Deleted)));
+        let existing: Vec<String> = keys.into_iter().filter(|key| self.by_key.remove(key).is_some()).collect();
+        self.is_full &= !existing.iter().any(|key| key.contains("/segments/"));
+        self.changes.extend(existing.into_iter().map(|key| (key, Change::Deleted)));
     }
 
-    /// Loses an object, or flips a bit of its index or of its first batch. `choice` selects which.
+    /// Loses an object, or flips a bit at its end or near its start. `choice` selects which.
     pub(crate) fn damage(&mut self, key: &str, choice: u64) {
+        self.original = self.get(key).map(|content| (key.to_owned(), content.clone()));
         let Some(mut content) = self.by_key.remove(key).filter(|_| !choice.is_multiple_of(3)).map(Vec::from) else { return };
         let at = if choice % 3 == 1 { content.len() - 1 } else { 30 };
         content[at] ^= 2;
@@ -154,9 +187,16 @@ impl State {
 
     fn advance(&mut self, now: u64) {
         while self.in_transit.first_key_value().is_some_and(|((at, _), _)| *at <= now) {
-            let ((_, number), Request { op, is_awaited, reaches_wrong }) = self.in_transit.pop_first().expect("it is not empty");
+            let ((at, number), Request { op, is_awaited, reaches_wrong }) = self.in_transit.pop_first().expect("it is not empty");
             if self.backup.is_none() && matches!(&op, RemoteOp::Put { key, .. } if key.contains("/segments/")) {
                 self.backup = Some(self.objects.clone());
+            }
+            if let RemoteOp::Get { key } = &op
+                && !reaches_wrong
+                && key.contains("/manifests/")
+                && let Some(choice) = self.objects.damages_manifest_at.take_if(|from| *from <= at)
+            {
+                self.objects.damage(key, choice);
             }
             let outcome = self.wrong.as_mut().filter(|_| reaches_wrong).unwrap_or(&mut self.objects).perform(op);
             self.outcomes.extend(is_awaited.then_some((number, outcome)));
@@ -211,9 +251,11 @@ impl Bucket {
     pub(crate) fn start(&self, now: u64, op: RemoteOp) -> Pending {
         let state = &mut *self.state();
         let reaches_wrong = state.is_swapped(now);
+        state.objects.is_full |= state.knobs.full_at.take_if(|at| *at <= now).is_some();
         let (knobs, rng) = (state.knobs, &mut state.rng);
         let kinds: &[Fault] = match knobs.outage {
             _ if matches!(op, RemoteOp::FindTime { .. }) => &[],
+            _ if matches!(op, RemoteOp::Put { .. }) && state.objects.is_full => &[Fault::Refused],
             Some((from, until)) if (from..until).contains(&now) => &[Fault::Refused, Fault::Refused, Fault::TimesOut],
             _ if rng.random_ratio(knobs.faults, 100) => &[Fault::Refused, Fault::TimesOut, Fault::Slow, Fault::Garbled],
             _ => &[],
@@ -224,6 +266,10 @@ impl Bucket {
         let is_late = fault == Some(Fault::TimesOut) && rng.random_bool(0.5);
         let lands = now + rng.random_range(1..=if is_late { LATE } else { took });
         state.started += 1;
+        if let RemoteOp::Put { key, is_exclusive: true, .. } = &op {
+            let refusals = state.objects.refusals.entry(key.rsplit_once('/').map_or("", |(dir, _)| dir).to_owned()).or_default();
+            *refusals += u32::from(matches!(fault, Some(Fault::Refused | Fault::TimesOut)));
+        }
         if fault != Some(Fault::Refused) {
             state.in_transit.insert((lands, state.started), Request { op, is_awaited: fault != Some(Fault::TimesOut), reaches_wrong });
         }
@@ -248,10 +294,11 @@ impl Bucket {
         }
     }
 
-    /// Ends its faults. Requests that have timed out may still take effect.
+    /// Ends its faults. Requests that have timed out may still take effect, and a full bucket stays full.
     pub(crate) fn heal(&self) {
-        let knobs = &mut self.state().knobs;
-        (knobs.faults, knobs.outage, knobs.swap) = (0, None, None);
+        let state = &mut *self.state();
+        (state.knobs.faults, state.knobs.outage, state.knobs.swap, state.knobs.full_at) = (0, None, None, None);
+        state.objects.damages_manifest_at = None;
     }
 
     /// Its content at this time.

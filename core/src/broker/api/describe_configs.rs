@@ -177,7 +177,14 @@ impl Configs<'_> {
             }
         }
         let unused = unused.into_iter().map(|(name, (value, source))| describe_unused(name, value, source));
-        Ok(used.chain(unused).map(|config| self.hide_static_secrets(config)).collect())
+        let bucket = self.config.fixed.get(remote::URL).map(|url| DescribeConfigsResourceResult {
+            name: remote::URL_CHECKSUM.to_owned(),
+            value: Some(remote::checksum(url).to_string()),
+            read_only: true,
+            config_source: Source::Static.wire(),
+            ..Default::default()
+        });
+        Ok(used.chain(unused).map(|config| self.hide_static_secrets(config)).chain(bucket).collect())
     }
 
     /// Removes the static values that the node marked as hidden, such as those from config providers.

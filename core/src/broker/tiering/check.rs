@@ -4,7 +4,7 @@ use super::{Attempt, Tiering, retention};
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
 use crate::probe;
-use crate::remote::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment};
+use crate::remote::{RemoteFault, RemoteOutcome, RemoteSegment};
 
 impl Tiering {
     pub(super) fn start_checks(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
@@ -14,8 +14,7 @@ impl Tiering {
             let Some(writer) = self.writers.get_mut(&id) else { continue };
             let Some(segment) = writer.next_check(replicas, id) else { continue };
             writer.is_checking = true;
-            let op = RemoteOp::Check { key: writer.dir.segment(segment.name), segment };
-            self.checks.insert(cx.remote(op), (Attempt { id, number: writer.attempt }, segment));
+            self.checks.insert(cx.remote(writer.dir.inspect(segment.name)), (Attempt { id, number: writer.attempt }, segment));
         }
     }
 
@@ -31,8 +30,7 @@ impl Tiering {
         let key = writer.dir.segment(segment.name);
         writer.is_checking = false;
         let defect = match outcome {
-            Ok(RemoteReply::Checked(verdict)) => verdict.err(),
-            Ok(other) => unreachable!("a check was completed with {other:?}"),
+            Ok(reply) => reply.into_inspection().and_then(|found| found.matching(&segment)).err(),
             Err(fault @ RemoteFault::NotFound) => Some(fault.to_string()),
             Err(fault) => {
                 // The next task interval repeats it.
@@ -42,6 +40,7 @@ impl Tiering {
         };
         let Some(defect) = defect else {
             writer.checked_to = segment.end;
+            writer.suspect.take_if(|name| *name == segment.name);
             if may_write {
                 retention::delete_local(cx, replicas, id, writer);
             }
@@ -50,7 +49,7 @@ impl Tiering {
         // Retention may have deleted it meanwhile.
         if replicas.manifest(id).is_some_and(|manifest| manifest.lists(segment.name)) {
             probe!("a segment is found missing or corrupt before its local records are deleted");
-            writer.lost = Some(segment);
+            writer.lost = (writer.suspect.replace(segment.name) == Some(segment.name)).then_some(segment);
             self.fail(cx, replicas, id, &format!("cannot read back {key}: {defect}"));
         }
     }

@@ -19,16 +19,21 @@ use crate::id::{LeaderEpoch, Offset};
 use crate::log::Log;
 use crate::partition::PartitionId;
 use crate::remote::layout::{SegmentName, sequences};
-use crate::remote::{LoadStep, Manifest, ManifestLoader, RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment, Update};
+use crate::remote::{
+    LoadStep, Manifest, ManifestLoader, Rebuilder, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment, Update,
+};
 use crate::{mutant, probe};
+
+/// A bucket that has refused this many manifests in a row, but can be read, may be full.
+const REFUSALS_BEFORE_DELETION: u32 = 4;
 
 /// What a request to the bucket is for.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    Load(ManifestLoader),
+    Load(Box<Rebuilder>),
+    /// The segments of a partition that is being restored count only with their manifest.
+    AwaitRestore(ManifestLoader),
     Put(Update),
-    /// Lists the segments of a partition without a manifest.
-    FindSegments,
     IdentifyLoaded(Listing, Option<Box<Manifest>>),
     /// With the names of the manifests.
     IdentifyCommitted(Listing, Update, Vec<String>),
@@ -72,13 +77,23 @@ fn take_over(cx: &mut Context, manifest: &mut Manifest, log: &Log, lineage: u64,
     manifest.adopt(lineage, epoch);
 }
 
-/// Drops the segments that must be uploaded again: those from `lost` on, and those that differ from the log.
+/// Whether a restore may still be copying the partition's segments.
+fn is_restoring(replicas: &ReplicaManager, id: PartitionId) -> bool {
+    let is_restored = |origin| matches!(origin, Origin::Restored { partitions, .. } if id.index.0 < partitions);
+    replicas.tiered_topic(id).is_some_and(|topic| is_restored(topic.origin)) && replicas.log(id).is_none_or(|log| log.end() == Offset::ZERO)
+}
+
+/// Drops the segments that must be uploaded again: those from `lost` or from a gap on, and those that differ from the log.
 fn drop_replaced(cx: &mut Context, manifest: &mut Manifest, log: &Log, lost: Option<RemoteSegment>) {
     let is_local = |segment: &RemoteSegment| log.start() < segment.end && relate(log, manifest) == Relation::Continues;
     if let Some(segment) = lost.filter(|segment| manifest.lists(segment.name) && is_local(segment)) {
         let from = segment.base.max(log.start());
         cx.warn(format!("{}: a segment in the bucket is missing or corrupt; uploading again from offset {from}", log.name()));
         manifest.truncate(from);
+    }
+    let gap = manifest.gaps(manifest.end()).find(|gap| log.start() < gap.end);
+    if let Some(gap) = gap.filter(|_| relate(log, manifest) == Relation::Continues) {
+        manifest.truncate(gap.start.max(log.start()));
     }
     if let Relation::Diverges(at) = relate(log, manifest) {
         cx.warn(format!("{}: replacing the uploaded records from offset {at} to {} with newer local ones", log.name(), manifest.end()));
@@ -87,7 +102,7 @@ fn drop_replaced(cx: &mut Context, manifest: &mut Manifest, log: &Log, lost: Opt
 }
 
 impl Tiering {
-    pub(super) fn start_commits(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
+    pub(super) fn start_commits(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {
         let may_write = self.owner.may_write(cx);
         while self.commits.len() < REQUESTS_MAX
             && let Some(id) = self.commit_queue.pop()
@@ -96,11 +111,18 @@ impl Tiering {
             let attempt = Attempt { id, number: writer.attempt };
             if writer.state == State::Unclaimed {
                 writer.state = State::Claiming;
-                let (loader, op) = ManifestLoader::start(writer.dir);
-                self.commits.insert(cx.remote(op), (attempt, Step::Load(loader)));
+                let (rebuilder, op) = Rebuilder::start(writer.dir, replicas.log(id).map_or(Offset::ZERO, Log::start));
+                let step = if is_restoring(replicas, id) {
+                    Step::AwaitRestore(ManifestLoader::start(writer.dir).0)
+                } else {
+                    Step::Load(rebuilder)
+                };
+                self.commits.insert(cx.remote(op), (attempt, step));
             } else if !may_write {
                 self.waiting.push(id);
-            } else if let Some(manifest) = replicas.manifest(id).filter(|_| writer.has_update(replicas, id)) {
+            } else if writer.has_update(replicas, id) {
+                retention::expire(cx, replicas, id, writer);
+                let Some(manifest) = replicas.manifest(id) else { continue };
                 writer.state = State::Committing;
                 let (start, complete) = (replicas.wanted_start(id).unwrap_or_default(), writer.uploads.iter().take_while(|it| it.1));
                 // After a clean election, earlier leaders have deleted only records from before this epoch.
@@ -108,7 +130,7 @@ impl Tiering {
                 let update = manifest.update(start, complete.map(|(segment, _)| *segment).collect(), deletable);
                 if mutant!(ObjectsDeletedEarly) {
                     let keys = manifest.segments().iter().take_while(|it| it.end <= start).map(|it| writer.dir.segment(it.name)).collect();
-                    self.deletions.insert(cx.remote(RemoteOp::Delete { keys }), ());
+                    self.deletions.insert(cx.remote(RemoteOp::Delete { keys }), id);
                 }
                 self.commits.insert(cx.remote(update.put(writer.dir)), (attempt, Step::Put(update)));
             }
@@ -131,16 +153,11 @@ impl Tiering {
         let next = match step {
             Step::Load(loader) => loader.advance(outcome).map(|step| match step {
                 LoadStep::Next(loader, op) => Some((op, Step::Load(loader))),
-                LoadStep::Done(Some(manifest)) => Some((identify, Step::IdentifyLoaded(listing, Some(Box::new(manifest))))),
-                // The log has all records, so nothing follows from the missing manifest.
-                LoadStep::Done(None) if replicas.log(id).is_some_and(|log| log.start() == Offset::ZERO) => {
-                    Some((identify, Step::IdentifyLoaded(listing, None)))
-                }
-                LoadStep::Done(None) => Some((RemoteOp::List { dir: dir.segments() }, Step::FindSegments)),
+                LoadStep::Done(manifest) => Some((identify, Step::IdentifyLoaded(listing, manifest.map(Box::new)))),
             }),
-            Step::FindSegments => listed(outcome, dir.segments()).and_then(|names| match names.len() {
-                0 => Ok(Some((identify, Step::IdentifyLoaded(listing, None)))),
-                count => Err(format!("{} is empty, but the partition has {count} segment(s); put its manifest back", dir.manifests())),
+            Step::AwaitRestore(loader) => loader.advance(outcome).map_err(String::from).map(|step| match step {
+                LoadStep::Next(loader, op) => Some((op, Step::AwaitRestore(loader))),
+                LoadStep::Done(manifest) => Some((identify, Step::IdentifyLoaded(listing, manifest.map(Box::new)))),
             }),
             Step::IdentifyLoaded(listing, manifest) => {
                 // A segment that was missing from another bucket may be in this one.
@@ -151,7 +168,12 @@ impl Tiering {
             }
             Step::Put(update) => match outcome {
                 Err(_) if mutant!(CommitNotRetried) && state == State::Committing => Ok(None),
-                Err(why) if !mutant!(FailedCommitTrusted) => Err(format!("cannot write {}: {why}", dir.manifest(update.sequence()))),
+                Err(why) if !mutant!(FailedCommitTrusted) => {
+                    if why != RemoteFault::Exists {
+                        self.on_refused(cx, replicas, id, update.start());
+                    }
+                    Err(format!("cannot write {}: {why}", dir.manifest(update.sequence())))
+                }
                 Ok(_) | Err(_) => Ok(Some((RemoteOp::List { dir: dir.manifests() }, Step::Verify(update)))),
             },
             Step::Verify(update) => {
@@ -192,10 +214,8 @@ impl Tiering {
             found.into_iter().for_each(|manifest| replicas.set_manifest(cx, id, dir, manifest));
             return Ok(None);
         }
-        let is_restoring = |origin| matches!(origin, Origin::Restored { partitions, .. } if id.index.0 < partitions);
         let ready = replicas.log(id).zip(replicas.tiered_topic(id).map(|topic| topic.origin));
-        let Some((log, origin)) = ready.filter(|(log, origin)| found.is_some() || !is_restoring(*origin) || log.end() > Offset::ZERO)
-        else {
+        let Some((log, origin)) = ready.filter(|_| found.is_some() || !is_restoring(replicas, id)) else {
             writer.failures = writer.failures.min(1);
             self.restart(cx, id);
             return Ok(None);
@@ -206,8 +226,7 @@ impl Tiering {
         let mut manifest = match found {
             Some(manifest) => manifest,
             None if is_first_bucket => Manifest::provisional(log.start()),
-            None if log.start() == Offset::ZERO || lineage != 0 => Manifest::empty(Offset::ZERO),
-            None => return Err(format!("{} is empty, but should list the offsets below {}", dir.manifests(), log.start())),
+            None => Manifest::empty(Offset::ZERO),
         };
         if !is_first_bucket {
             manifest.confirm();
@@ -221,6 +240,9 @@ impl Tiering {
             replicas.on_newer_manifest(id, newer);
             return Err(format!("rejecting writes, because the bucket has leader epoch {newer} and this broker leads in epoch {epoch}"));
         }
+        if let Some(why) = manifest.rebuilt() {
+            cx.warn(format!("{}: rebuilt the manifest from its segments: {why}", log.name()));
+        }
         drop_replaced(cx, &mut manifest, log, lost);
         let start = manifest.start_with(log.start());
         if manifest.end() < start {
@@ -228,9 +250,30 @@ impl Tiering {
             cx.warn(format!("{name}: the log now starts at {start}, because offsets {end} to {start} were deleted before it was tiered"));
         }
         writer.gap = manifest.gaps(log.start()).last().filter(|gap| gap.end > start);
+        writer.has_compared |= relate(log, &manifest) == Relation::Continues;
+        // Retention must free space in a bucket that takes no more segments, also if this broker cannot lead until it has claimed the partition.
+        let start = start.max(retention::remote_start(&manifest, &replicas.table()[&id].config, cx.time(), 0));
         replicas.set_manifest(cx, id, dir, manifest);
-        // Retention must free space in a bucket that takes no more segments.
+        if writer.has_compared {
+            retention::expire(cx, replicas, id, writer);
+        }
         Ok(replicas.manifest(id).map(|manifest| manifest.claim(epoch, replicas.wanted_start(id).unwrap_or_default().max(start))))
+    }
+
+    /// A full bucket takes no manifest until segments are deleted, so those below the new `start` go first.
+    fn on_refused(&mut self, cx: &mut Context, replicas: &ReplicaManager, id: PartitionId, start: Offset) {
+        let writer = self.writers.get_mut(&id).expect("the attempt is current");
+        writer.refused_commits += 1;
+        let deleted = replicas.manifest(id).into_iter().flat_map(Manifest::segments).take_while(|segment| segment.end <= start);
+        let keys: Vec<String> = deleted.map(|segment| writer.dir.segment(segment.name)).collect();
+        if writer.refused_commits >= REFUSALS_BEFORE_DELETION
+            && self.owner.may_write(cx)
+            && !keys.is_empty()
+            && !mutant!(DeletionAwaitsWrite)
+        {
+            probe!("segments are deleted before their manifest, because the bucket may be full");
+            self.delete(cx, id, keys);
+        }
     }
 
     /// Completes a commit. Returns the request that follows it, if any.
@@ -248,12 +291,13 @@ impl Tiering {
             return Err(format!("{} is not the newest manifest", writer.dir.manifest(update.sequence())));
         }
         let (dir, is_claim) = (writer.dir, std::mem::replace(&mut writer.state, State::Active) == State::Claiming);
+        writer.refused_commits = 0;
         self.uploaded_bytes += writer.uploads.drain(..update.added()).map(|(segment, _)| u64::from(segment.bytes)).sum::<u64>();
         let dropped = replicas.update_manifest(cx, id, update);
         let Some(manifest) = replicas.manifest(id) else { return Ok(None) };
         let outdated = sequences(names).filter(|sequence| !manifest.needs(*sequence)).map(|sequence| dir.manifest(sequence));
         let keys = outdated.chain(dropped.into_iter().map(|name| dir.segment(name))).collect();
-        self.delete(cx, keys);
+        self.delete(cx, id, keys);
         if is_claim && !self.on_claimed(cx, image, replicas, id) {
             self.restart(cx, id);
             return Ok(None);
@@ -267,7 +311,8 @@ impl Tiering {
         if !std::mem::take(&mut writer.checks_orphans) {
             return Ok(None);
         }
-        writer.orphans_at = cx.now().after(self.config.orphan_interval);
+        (writer.orphans_at, writer.orphan_checks_left) =
+            (cx.now().after(self.config.orphan_interval), writer.orphan_checks_left.saturating_sub(1));
         Ok(Some((RemoteOp::List { dir: dir.segments() }, Step::ListSegments)))
     }
 
@@ -291,7 +336,7 @@ impl Tiering {
             }
         }
         let writer = self.writers.get_mut(&id).expect("the attempt is current");
-        (writer.next_number, writer.has_claimed) = (0, true);
+        (writer.next_number, writer.has_compared) = (0, true);
         replicas.on_manifest_verified(cx, image, id, writer.epoch);
         if mutant!(RemoteStartReset) {
             replicas.delete_records(cx, id, local_start);
@@ -308,13 +353,13 @@ impl Tiering {
         let keys: Vec<String> = orphans.map(|name| writer.dir.segment(name)).collect();
         if !keys.is_empty() && !mutant!(OrphansStay) {
             probe!("orphaned remote segments are deleted");
-            self.delete(cx, keys);
+            self.delete(cx, id, keys);
         }
     }
 
-    fn delete(&mut self, cx: &mut Context, keys: Vec<String>) {
+    fn delete(&mut self, cx: &mut Context, id: PartitionId, keys: Vec<String>) {
         if !keys.is_empty() {
-            self.deletions.insert(cx.remote(RemoteOp::Delete { keys }), ());
+            self.deletions.insert(cx.remote(RemoteOp::Delete { keys }), id);
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::controller::{Change, Image};
 use crate::id::Ticket;
 use crate::partition::PartitionId;
 use crate::remote::layout::PartitionDir;
-use crate::remote::{RemoteOutcome, RemoteSegment};
+use crate::remote::{RemoteOutcome, RemoteSegment, Uploaded};
 use owner::{BucketOwner, is_first_broker};
 use publisher::Publisher;
 use purge::Purger;
@@ -93,7 +93,7 @@ pub(crate) struct Tiering {
     changed: SortedSet<PartitionId>,
     commit_queue: Queue,
     commits: Operations<(Attempt, commit::Step)>,
-    deletions: Operations<()>,
+    deletions: Operations<PartitionId>,
     upload_queue: Queue,
     loads: Operations<upload::Load>,
     puts: Operations<upload::Put>,
@@ -193,6 +193,19 @@ impl Tiering {
             if let Some(at) = self.publisher.run(cx, &self.config, metadata, replicas, groups) {
                 self.timers.set_at(at, Timer::Resume);
             }
+            let mut uploaded = |cx: &Context| {
+                let row = |(id, writer): (&PartitionId, &mut Writer)| {
+                    Some(Uploaded {
+                        topic: replicas.tiered_topic(*id)?.id,
+                        partition: id.index,
+                        by: writer.uploaded_by(cx, replicas, *id)?,
+                    })
+                };
+                self.writers.iter_mut().filter_map(row).collect()
+            };
+            if let Some(at) = self.publisher.write_uploads(cx, &self.config, metadata.image(), &mut uploaded) {
+                self.timers.set_at(at, Timer::Resume);
+            }
         }
         has_changes
     }
@@ -275,6 +288,10 @@ impl Tiering {
     fn run_task(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
         self.timers.set(cx, self.config.task_interval, Timer::Task);
         self.update_alert(cx, replicas);
+        let is_failing = self.owner.is_failing(cx);
+        for (id, writer) in self.writers.iter().filter(|(_, writer)| is_failing || writer.failures >= FAILURES_SHOWN) {
+            retention::enforce_locally(cx, replicas, *id, writer);
+        }
         if !self.owner.may_write(cx) {
             return;
         }
@@ -285,7 +302,7 @@ impl Tiering {
             self.purger.distrust_deletions();
         }
         for (id, writer) in self.writers.iter_mut() {
-            writer.checks_orphans |= writer.orphans_at <= cx.now();
+            writer.checks_orphans |= writer.orphan_checks_left > 0 && writer.orphans_at <= cx.now();
             retention::enforce(cx, replicas, *id, writer);
             self.changed.insert(*id);
         }
@@ -337,9 +354,11 @@ impl Tiering {
         } else if self.purger.awaits(ticket) {
             let may_delete = self.may_purge(cx, image);
             self.purger.on_remote(cx, image, ticket, outcome, may_delete);
-        } else if self.deletions.take(ticket).is_some() {
-            // The next check for orphans repeats it.
-            outcome.err().into_iter().for_each(|fault| cx.report_bucket_error(&format!("cannot delete objects: {fault}")));
+        } else if let Some(id) = self.deletions.take(ticket) {
+            if let Err(fault) = outcome {
+                cx.report_bucket_error(&format!("cannot delete objects: {fault}"));
+                self.writers.get_mut(&id).into_iter().for_each(Writer::expect_orphans);
+            }
         } else if let Some(at) = self.publisher.on_remote(cx, &self.config, ticket, outcome) {
             self.timers.set_at(at, Timer::Resume);
         }

@@ -1,6 +1,7 @@
 //! Writes what a restore needs besides the records, one object at a time.
 //!
-//! A group coordinator writes the offsets of its partitions. The active broker with the lowest id does the rest. It does no harm if two brokers take
+//! Each broker writes how far its uploads have come, and a group coordinator the offsets of its partitions.
+//! The active broker with the lowest id does the rest. It does no harm if two brokers take
 //! themselves for that one, or have old metadata: an older version of an object has a lower name.
 
 use super::owner::is_first_broker;
@@ -8,14 +9,14 @@ use crate::broker::context::{Context, Operations};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use crate::collections::{SortedMap, SortedSet};
-use crate::config::remote::{self, Owner, RemoteConfig, RemoteTopicId};
+use crate::config::remote::{self, ORIGIN, Origin, Owner, RemoteConfig, RemoteTopicId};
 use crate::config::{Properties, Source, topic};
 use crate::controller::image::{Resource, ResourceKind, Topic};
 use crate::controller::{Change, Image, name};
 use crate::coordinator::offsets::Offsets;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Ticket, Uuid};
 use crate::partition::{OFFSETS_TOPIC, PartitionId};
-use crate::remote::{Catalog, CatalogTopic, GroupOffset, RemoteOp, RemoteOutcome, SharedTopic, layout};
+use crate::remote::{Catalog, CatalogTopic, GroupOffset, RemoteOp, RemoteOutcome, SharedTopic, Uploaded, layout};
 use crate::time::Instant;
 use bytes::Bytes;
 use std::time::Duration;
@@ -45,10 +46,13 @@ struct Version {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Put(Version),
+    /// With the content, if the second copy follows.
+    Put(Version, Option<Bytes>),
     /// Finds the other versions in its folder.
     List(Version),
     Prune(Document),
+    /// One object, which is overwritten. An older version only claims less.
+    PutUploads,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -60,6 +64,7 @@ pub(super) struct Publisher {
     /// The partition of `__consumer_offsets` to look at next, during a round.
     next_group_partition: Option<PartitionIndex>,
     groups_at: Instant,
+    uploads_at: Instant,
     /// The leader epoch and high watermark at which each was written.
     written_groups: SortedMap<PartitionIndex, (LeaderEpoch, Offset)>,
     /// When everything is written again, which also removes versions whose writes took effect late.
@@ -95,8 +100,29 @@ impl Publisher {
 
     /// The catalog should not list a topic whose objects are being deleted. But a full bucket takes no catalog until they are.
     pub(super) fn allows_purge(&self) -> bool {
-        let is_writing = self.writes.iter().any(|(_, step)| matches!(step, Step::Put(Version { document: Document::Catalog, .. })));
+        let is_writing = self.writes.iter().any(|(_, step)| matches!(step, Step::Put(Version { document: Document::Catalog, .. }, _)));
         (self.is_catalog_current && !is_writing) || self.failures >= FAILURES_BEFORE_PURGE
+    }
+
+    /// Returns when to call it again.
+    pub(super) fn write_uploads(
+        &mut self,
+        cx: &mut Context,
+        config: &RemoteConfig,
+        image: &Image,
+        uploaded: &mut dyn FnMut(&Context) -> Vec<Uploaded>,
+    ) -> Option<Instant> {
+        if cx.now() < self.uploads_at.max(self.not_before) || self.writes.len() > 0 {
+            return None;
+        }
+        let owner = image.last_remote_id()?.owner();
+        self.uploads_at = cx.now().after(config.upload_interval.max(config.backoff));
+        let rows = uploaded(cx);
+        if !rows.is_empty() {
+            let (key, content) = (format!("{}/{}", layout::uploads_dir(owner), cx.me()), vec![Uploaded::encode_all(&rows)]);
+            self.writes.insert(cx.remote(RemoteOp::Put { key, content, is_exclusive: false }), Step::PutUploads);
+        }
+        Some(self.uploads_at)
     }
 
     /// Starts the next write. Returns when to call it again, if that is not after its next request or task.
@@ -163,33 +189,39 @@ impl Publisher {
     /// The name starts with the epoch, because a repair or an unclean election can lower the offset.
     fn put(&mut self, cx: &mut Context, document: Document, dir: String, (epoch, offset): (LeaderEpoch, Offset), content: Bytes) {
         let name = format!("{:010}-{:020}", epoch.0, offset.0);
-        let op = RemoteOp::Put { key: format!("{dir}/{name}"), content: vec![content], is_exclusive: false };
-        self.writes.insert(cx.remote(op), Step::Put(Version { document, dir, name }));
+        let op = RemoteOp::Put { key: format!("{dir}/{name}"), content: vec![content.clone()], is_exclusive: false };
+        self.writes.insert(cx.remote(op), Step::Put(Version { document, dir, name }, Some(content)));
     }
 
     /// Returns the end of the backoff after a failure.
     pub(super) fn on_remote(&mut self, cx: &mut Context, config: &RemoteConfig, ticket: Ticket, outcome: RemoteOutcome) -> Option<Instant> {
         match (self.writes.take(ticket)?, outcome) {
-            (Step::Put(version), Ok(_)) => {
+            (Step::Put(version, Some(content)), Ok(_)) => {
+                let key = format!("{}/{}{}", version.dir, version.name, layout::COPY);
+                self.writes.insert(cx.remote(RemoteOp::Put { key, content: vec![content], is_exclusive: false }), Step::Put(version, None));
+            }
+            (Step::Put(version, None), Ok(_)) => {
                 self.failures = 0;
                 self.writes.insert(cx.remote(RemoteOp::List { dir: version.dir.clone() }), Step::List(version));
             }
             (Step::List(Version { document, dir, name: own }), Ok(reply)) => {
                 let names = reply.into_names();
-                if let Some(newest) = layout::newest(&names).filter(|newest| **newest > own) {
+                let newest = layout::newest(&names).next().map(|name| layout::version(name));
+                if let Some(newest) = newest.filter(|newest| **newest > *own) {
                     cx.warn(format!(
                         "tiered storage: a restore would use {dir}/{newest} instead of this broker's {own}: \
                          its metadata lags, or the cluster was started from a backup"
                     ));
                 }
-                let older = names.iter().filter(|name| layout::is_version(name) && Some(*name) != layout::newest(&names));
+                let older = names.iter().filter(|name| layout::is_version(name) && Some(layout::version(name)) != newest);
                 let keys: Vec<String> = older.map(|name| format!("{dir}/{name}")).collect();
                 if !keys.is_empty() {
                     self.writes.insert(cx.remote(RemoteOp::Delete { keys }), Step::Prune(document));
                 }
             }
-            (Step::Prune(_), Ok(_)) => {}
-            (Step::Put(Version { document, .. }) | Step::List(Version { document, .. }) | Step::Prune(document), Err(fault)) => {
+            (Step::Prune(_) | Step::PutUploads, Ok(_)) => {}
+            (Step::PutUploads, Err(fault)) => cx.report_bucket_error(&format!("cannot write the progress of uploads: {fault}")),
+            (Step::Put(Version { document, .. }, _) | Step::List(Version { document, .. }) | Step::Prune(document), Err(fault)) => {
                 let what = match document {
                     Document::Catalog => {
                         self.is_catalog_current = false;
@@ -228,7 +260,12 @@ fn catalog(cx: &Context, image: &Image) -> Catalog {
             configs,
         }
     };
+    let source = |(name, _)| match Origin::parse(image.properties(&Resource::topic(name)).get(ORIGIN)?)? {
+        Origin::Restored { source, .. } => Some(source.owner()),
+        Origin::Created | Origin::Altered { .. } => None,
+    };
     Catalog {
+        restored_from: image.tiered_topics().find_map(source),
         cluster: cx.config().cluster.clone(),
         time: cx.wall(),
         defaults: DEFAULTS.into_iter().filter_map(default).collect(),

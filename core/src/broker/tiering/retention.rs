@@ -14,6 +14,34 @@ use crate::{mutant, probe};
 
 /// The periodic check.
 pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &mut Writer) {
+    roll(cx, replicas, id);
+    delete_local(cx, replicas, id, writer);
+    if writer.has_compared && !writer.expects_commit(replicas, id) {
+        expire(cx, replicas, id, writer);
+    }
+}
+
+/// While no manifest can be committed, deletes the local segments that have expired in both tiers.
+///
+/// The last of them stays. It shows a later leader that the records before it have expired, and are not lost.
+pub(super) fn enforce_locally(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &Writer) {
+    roll(cx, replicas, id);
+    if writer.has_compared {
+        expire(cx, replicas, id, writer);
+    }
+    let Some((partition, leader)) = replicas.get(id).filter(|it| it.config.cleanup.delete).zip(replicas.leader(id)) else { return };
+    let (log, config) = (&leader.log, &partition.config);
+    let limit = if writer.has_compared { replicas.wanted_start(id).unwrap_or_default() } else { leader.high() };
+    let expired = log.segments().retained_from(log.start(), limit, config, cx.time().for_retention(config.retention_ms));
+    let witness = log.segments().all().iter().rfind(|segment| segment.base < expired && segment.bytes > 0);
+    if let Some(start) = witness.map(|segment| segment.base).filter(|start| *start > log.start()) {
+        probe!("expired local segments are deleted while the bucket cannot be written");
+        cx.info(format!("{}: deleting the local segments from offset {} to {start}: retention exceeded", log.name(), log.start()));
+        replicas.advance_log_start(cx, id, start);
+    }
+}
+
+fn roll(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId) {
     let Some(local) = local_config(replicas, id) else { return };
     let (wall, latest) = (cx.time().for_retention(local.retention_ms), cx.wall());
     replicas.update_log(cx, id, |log, ops| {
@@ -23,8 +51,11 @@ pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager, id: Parti
             log.roll_segment(ops);
         }
     });
-    delete_local(cx, replicas, id, writer);
-    let (partition, Some(manifest)) = (&replicas.table()[&id], replicas.manifest(id).filter(|_| writer.has_claimed)) else { return };
+}
+
+/// Has the next manifest drop what has expired. The log must continue the manifest.
+pub(super) fn expire(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &Writer) {
+    let Some((partition, manifest)) = replicas.get(id).zip(replicas.manifest(id)) else { return };
     let Some(leader) = partition.leader().filter(|_| partition.config.cleanup.delete) else { return };
     let failed = if mutant!(FailedUploadsCount) { writer.failed_bytes } else { 0 };
     let start = retained_from(leader, manifest, &partition.config, cx.time(), failed);
@@ -87,19 +118,24 @@ pub(super) fn follow_manifest(cx: &mut Context, replicas: &mut ReplicaManager, i
 fn retained_from(leader: &Leader, manifest: &Manifest, config: &TopicConfig, time: &ClusterTime, extra_bytes: u64) -> Offset {
     let (log, wall) = (&leader.log, time.for_retention(config.retention_ms));
     let local_only = log.segments().all().iter().filter(|segment| segment.base >= manifest.end() || mutant!(RemoteBytesCountedTwice));
-    let bytes = manifest.bytes() + local_only.map(|segment| segment.bytes).sum::<u64>() + extra_bytes;
+    let start = remote_start(manifest, config, time, local_only.map(|segment| segment.bytes).sum::<u64>() + extra_bytes);
+    // Records expire in order, so a remote one that is young enough keeps all local ones. The local size alone may still exceed the limit.
+    let by_local = TopicConfig { retention_ms: config.retention_ms.filter(|_| start >= manifest.end()), ..config.clone() };
+    let local_start = log.segments().retained_from(log.start(), leader.high(), &by_local, wall);
+    if local_start > log.start() { start.max(local_start) } else { start }.min(leader.high())
+}
+
+/// The end of the remote segments that have expired. `local_bytes` are not uploaded.
+pub(super) fn remote_start(manifest: &Manifest, config: &TopicConfig, time: &ClusterTime, local_bytes: u64) -> Offset {
+    let (bytes, wall) = (manifest.bytes() + local_bytes, time.for_retention(config.retention_ms));
     let mut excess = config.retention_bytes.map_or(0, |keep| bytes.saturating_sub(keep));
-    let mut expired = manifest.segments().iter().take_while(|segment| {
+    let expired = manifest.segments().iter().take_while(|segment| {
         // A time that is far ahead came from a wrong clock, and would keep the segment for as long.
         let written = Some(segment.name.written()).filter(|written| written.0 <= time.latest().0.saturating_add(APPEND_RETENTION_MS));
         let is_aged = has_expired(config, segment.max_timestamp, written.unwrap_or(segment.max_timestamp), wall);
         let is_excess = excess >= segment.bytes.into();
         excess = excess.saturating_sub(segment.bytes.into());
-        is_aged || is_excess
+        config.cleanup.delete && (is_aged || is_excess)
     });
-    let start = expired.by_ref().last().map_or(manifest.start(), |segment| segment.end);
-    // Records expire in order, so a remote one that is young enough keeps all local ones. The local size alone may still exceed the limit.
-    let by_local = TopicConfig { retention_ms: config.retention_ms.filter(|_| start >= manifest.end()), ..config.clone() };
-    let local_start = log.segments().retained_from(log.start(), leader.high(), &by_local, wall);
-    if local_start > log.start() { start.max(local_start) } else { start }.min(leader.high())
+    expired.last().map_or(manifest.start(), |segment| segment.end)
 }

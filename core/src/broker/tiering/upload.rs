@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// The pause while `remote.log.manager.copy.max.bytes.per.second` is exceeded.
 const QUOTA_PAUSE: Duration = Duration::from_millis(100);
-/// The window grows after an upload that took less than this. The client of the store allows 30 s.
+/// The window grows after an upload that took less than this.
 const FAST_UPLOAD: Duration = Duration::from_secs(5);
 
 /// A segment whose next batches the store is reading.

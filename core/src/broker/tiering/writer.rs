@@ -8,8 +8,8 @@ use crate::mutant;
 use crate::partition::PartitionId;
 use crate::partition::leader::Leader;
 use crate::remote::RemoteSegment;
-use crate::remote::layout::PartitionDir;
-use crate::time::Instant;
+use crate::remote::layout::{PartitionDir, SegmentName};
+use crate::time::{Instant, Timestamp};
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -17,6 +17,8 @@ use std::ops::Range;
 const SEGMENTS_MAX: usize = 1_000_000;
 /// The most segments of a partition that may wait for their commit.
 const UNCOMMITTED_MAX: usize = 64;
+/// How often the segments are listed after a leader change or a failure. A write that has timed out can take effect much later.
+const ORPHAN_CHECKS: u8 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
@@ -35,7 +37,7 @@ pub(super) struct Writer {
     pub(super) attempt: u64,
     pub(super) state: State,
     /// Some attempt has found that the log continues the manifest.
-    pub(super) has_claimed: bool,
+    pub(super) has_compared: bool,
     /// The segments that are not committed, in order, each with whether its upload is complete.
     pub(super) uploads: VecDeque<(RemoteSegment, bool)>,
     /// The next segment is being read from the local log.
@@ -46,10 +48,19 @@ pub(super) struct Writer {
     flush_at: Option<Instant>,
     pub(super) orphans_at: Instant,
     pub(super) checks_orphans: bool,
+    pub(super) orphan_checks_left: u8,
+    /// The manifests in a row that the bucket has not taken.
+    pub(super) refused_commits: u32,
+    /// When the log had some end that is uploaded by now.
+    uploaded_by: Option<Timestamp>,
+    /// The next such time and end.
+    awaited: Option<(Timestamp, Offset)>,
     /// Local retention wants to delete the records below `check_until`. Those below `checked_to` have been read back from the bucket.
     pub(super) checked_to: Offset,
     pub(super) check_until: Offset,
     pub(super) is_checking: bool,
+    /// The segment whose check has failed last. The first failure may have come from another bucket.
+    pub(super) suspect: Option<SegmentName>,
     /// A segment that is missing or corrupt, for the next claim to drop.
     pub(super) lost: Option<RemoteSegment>,
     /// The last range of offsets that neither tier had at the claim.
@@ -70,7 +81,7 @@ impl Writer {
             epoch,
             attempt,
             state: State::Unclaimed,
-            has_claimed: false,
+            has_compared: false,
             uploads: VecDeque::new(),
             is_loading: false,
             next_number: 0,
@@ -79,9 +90,14 @@ impl Writer {
             flush_at: Some(Instant::default()),
             orphans_at,
             checks_orphans: false,
+            orphan_checks_left: ORPHAN_CHECKS,
+            refused_commits: 0,
+            uploaded_by: None,
+            awaited: None,
             checked_to: Offset::ZERO,
             check_until: Offset::ZERO,
             is_checking: false,
+            suspect: None,
             lost: None,
             gap: None,
             error: String::new(),
@@ -97,7 +113,29 @@ impl Writer {
         self.failed_bytes += self.uploads.drain(..).map(|(segment, _)| u64::from(segment.bytes)).sum::<u64>();
         (self.attempt, self.state, self.is_loading, self.failures) = (attempt, State::Unclaimed, false, self.failures.saturating_add(1));
         (self.checked_to, self.check_until, self.is_checking) = (Offset::ZERO, Offset::ZERO, false);
+        self.expect_orphans();
         self.not_before
+    }
+
+    pub(super) fn expect_orphans(&mut self) {
+        self.orphan_checks_left = ORPHAN_CHECKS;
+    }
+
+    /// Whether an upload is due within the upload interval. Its manifest also applies retention.
+    pub(super) fn expects_commit(&self, replicas: &ReplicaManager, id: PartitionId) -> bool {
+        self.flush_at.is_some() && self.failures == 0 && replicas.manifest(id).is_some_and(|manifest| self.flush_to <= manifest.end())
+    }
+
+    /// A time by which the log had no record that the bucket lacks. It advances only when this is called.
+    pub(super) fn uploaded_by(&mut self, cx: &Context, replicas: &ReplicaManager, id: PartitionId) -> Option<Timestamp> {
+        if let Some((leader, manifest)) = replicas.leader(id).zip(replicas.manifest(id)).filter(|_| self.is_claimed()) {
+            let now = (cx.wall(), leader.log.end());
+            let reached = [Some(now), self.awaited].into_iter().flatten().find(|(_, end)| *end <= manifest.end());
+            if reached.is_some() || self.awaited.is_none() {
+                (self.uploaded_by, self.awaited) = (reached.map(|(time, _)| time), Some(now));
+            }
+        }
+        self.uploaded_by
     }
 
     pub(super) fn stop_waiting(&mut self) {

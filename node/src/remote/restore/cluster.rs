@@ -5,7 +5,7 @@ use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::config::Properties;
-use klamm_core::config::remote::{ID, ORIGIN};
+use klamm_core::config::remote::{ID, ORIGIN, URL_CHECKSUM};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
@@ -27,6 +27,7 @@ const BATCH: usize = 500;
 /// The partitions that the controller creates for one request.
 const NEW_PARTITIONS_MAX: i64 = 10_000;
 const TOPIC_RESOURCE: i8 = 2;
+const BROKER_RESOURCE: i8 = 4;
 const LATEST: Timestamp = Timestamp(-1);
 
 /// A topic of the running cluster.
@@ -116,6 +117,23 @@ impl Cluster<'_> {
             }
         }
         Ok(topics)
+    }
+
+    /// `None` if the cluster has no bucket, or does not show it to this user.
+    pub(super) async fn url_checksum(&mut self) -> Result<Option<String>, String> {
+        retry!(self, self.try_url_checksum())
+    }
+
+    async fn try_url_checksum(&mut self) -> Result<Option<String>, Problem> {
+        let Some(broker) = self.admin.metadata(None).await?.brokers.pop() else { return Ok(None) };
+        let (resource_name, configuration_keys) = (broker.node_id.to_string(), Some(vec![URL_CHECKSUM.to_owned()]));
+        let resources = vec![DescribeConfigsResource { resource_type: BROKER_RESOURCE, resource_name, configuration_keys }];
+        let (at, request) = (
+            Address { host: broker.host, port: u16::try_from(broker.port).unwrap_or(0) },
+            DescribeConfigsRequest { resources, ..Default::default() },
+        );
+        let response = response!(DescribeConfigs, self.admin.send_to(&at, Request::DescribeConfigs(request), 4));
+        Ok(response.results.into_iter().flat_map(|result| result.configs).find_map(|config| config.value))
     }
 
     /// Creates topics, or only checks that they could be created. A topic that exists is no error, because the response to an earlier

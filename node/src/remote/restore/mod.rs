@@ -1,7 +1,7 @@
 //! Gives a running cluster the topics, records and group offsets that another cluster left in the same bucket (docs/adr/0024).
 //!
 //! ```text
-//!   plan ──► create the topics ──► commit the groups' offsets ──► copy each partition's segments, then its manifest ──► wait for the leaders
+//!   plan, verify ──► create the topics ──► commit the groups' offsets ──► copy each partition's segments, then its manifest ──► wait for the leaders
 //! ```
 //!
 //! A restored partition serves nothing until its manifest exists. Every step skips what is done, so a failed or interrupted restore is resumed by
@@ -12,6 +12,7 @@ mod plan;
 mod run;
 mod source;
 mod store;
+mod verify;
 
 pub use plan::{Plan, Topic};
 
@@ -30,13 +31,25 @@ pub struct Options {
     pub replication_factor: Option<i16>,
     /// Replaces configs of the tiered topics.
     pub configs: Properties,
+    /// The bucket's URL, to compare with the cluster's.
+    pub url: Option<String>,
+    /// Reads no segment, and so finds neither corrupt ones nor split transactions.
+    pub skips_verification: bool,
     /// How long to wait for the cluster at each step.
     pub timeout: Duration,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { from: None, topics: Vec::new(), replication_factor: None, configs: Properties::new(), timeout: Duration::from_secs(60) }
+        Self {
+            from: None,
+            topics: Vec::new(),
+            replication_factor: None,
+            configs: Properties::new(),
+            url: None,
+            skips_verification: false,
+            timeout: Duration::from_secs(60),
+        }
     }
 }
 

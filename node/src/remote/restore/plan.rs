@@ -2,13 +2,14 @@
 
 use super::cluster::{Cluster, Existing, Positions};
 use super::store::{Store, in_parallel};
+use super::verify::{self, Transactions, Verified};
 use super::{Error, Options, source};
 use crate::client::admin::Admin;
 use crate::clock::Clock;
 use crate::remote::Bucket;
 use klamm_core::client::TopicPartition;
 use klamm_core::collections::SortedMap;
-use klamm_core::config::remote::{ORIGIN, Origin, Owner, RESTORED_UNTIERED, RemoteTopicId};
+use klamm_core::config::remote::{self, ORIGIN, Origin, Owner, RESTORED_UNTIERED, RemoteTopicId, URL};
 use klamm_core::config::{Properties, topic};
 use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_core::remote::layout::PartitionDir;
@@ -35,6 +36,8 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// In what the result differs from the source.
     pub shortfalls: Vec<String>,
+    /// Why committed transactions may be restored only in part.
+    pub splits: Vec<String>,
     pub(super) groups: SortedMap<String, Positions>,
     pub(super) share_groups: SortedMap<String, SortedMap<TopicPartition, Offset>>,
     pub(super) timeout: Duration,
@@ -49,6 +52,7 @@ pub struct Topic {
     pub manifests: Vec<Manifest>,
     /// Whether each partition has been restored.
     pub(super) done: Vec<bool>,
+    pub(super) transactions: Vec<Transactions>,
     pub(super) exists: bool,
     /// Known once a tiered topic exists.
     pub(super) target: Option<Target>,
@@ -72,13 +76,26 @@ impl Plan {
         let (source, catalog) = source::find(&store, options.from, own).await?;
         let topics = select(&catalog, options)?;
         let (groups, share_groups, timeout) = (SortedMap::new(), SortedMap::new(), options.timeout);
-        let (warnings, shortfalls) = (Vec::new(), Vec::new());
-        let mut plan =
-            Self { source, cluster: catalog.cluster, time: catalog.time, topics, warnings, shortfalls, groups, share_groups, timeout };
+        let (warnings, shortfalls, splits) = Default::default();
+        let mut plan = Self {
+            source,
+            cluster: catalog.cluster,
+            time: catalog.time,
+            topics,
+            warnings,
+            shortfalls,
+            splits,
+            groups,
+            share_groups,
+            timeout,
+        };
         plan.adopt(&existing)?;
         let effective = plan.create_topics(&mut cluster, true).await?;
-        plan.load_manifests(&store).await?;
-        let (offsets, shared) = source::groups(&store, source).await?;
+        check_bucket(&store, &mut cluster, own, options).await?;
+        let uploaded = source::uploads(&store, source).await?;
+        plan.load_manifests(&store, options).await?;
+        plan.find_splits(uploaded);
+        let (offsets, shared) = source::groups(&store, source, &mut plan.shortfalls).await?;
         plan.add_groups(offsets);
         plan.add_share_groups(shared);
         for topic in &plan.topics {
@@ -126,7 +143,7 @@ impl Plan {
         self.topics.iter().filter(|topic| !topic.exists).map(Topic::request).collect()
     }
 
-    async fn load_manifests(&mut self, store: &Store<'_>) -> Result<(), String> {
+    async fn load_manifests(&mut self, store: &Store<'_>, options: &Options) -> Result<(), String> {
         let mut parts = Vec::new();
         for (at, topic) in self.topics.iter().enumerate() {
             let Some(source) = topic.entry.remote else { continue };
@@ -139,15 +156,23 @@ impl Plan {
                     Some(target) => store.manifest(PartitionDir::new(target.id, index)).await?,
                     None => None,
                 };
-                Ok((store.manifest(PartitionDir::new(source, index)).await?, restored))
+                let dir = PartitionDir::new(source, index);
+                let source = match store.source_manifest(dir).await? {
+                    Some(manifest) if !options.skips_verification => Some(verify::partition(store, dir, manifest).await?),
+                    found => found.map(|manifest| Verified { manifest, lost: Vec::new(), transactions: Transactions::default() }),
+                };
+                Ok((source, restored))
             }
         };
         for ((at, ..), (source, restored)) in parts.iter().zip(in_parallel(parts.len(), load).await?) {
             let topic = &mut self.topics[*at];
             let name = topic.partition(topic.done.len());
-            self.shortfalls.extend(topic.shortfall(source.as_ref(), restored.as_ref()).map(|what| format!("{name}: {what}")));
+            self.shortfalls.extend(topic.shortfalls(source.as_ref(), restored.as_ref()).iter().map(|what| format!("{name}: {what}")));
+            let rebuilt = source.as_ref().and_then(|it| it.manifest.rebuilt());
+            self.warnings.extend(rebuilt.map(|why| format!("{name}: rebuilt the manifest from its segments: {why}")));
+            topic.transactions.push(source.as_ref().map(|it| it.transactions).unwrap_or_default());
             topic.done.push(restored.is_some());
-            topic.manifests.push(restored.or(source).unwrap_or(Manifest::empty(Offset::ZERO)));
+            topic.manifests.push(restored.or(source.map(|it| it.manifest)).unwrap_or(Manifest::empty(Offset::ZERO)));
         }
         Ok(())
     }
@@ -180,6 +205,19 @@ impl Plan {
     }
 }
 
+/// The objects are copied within the store. A cluster with another bucket would get topics that serve nothing.
+async fn check_bucket(store: &Store<'_>, cluster: &mut Cluster<'_>, own: Option<Owner>, options: &Options) -> Result<(), String> {
+    let Some((ours, theirs)) = options.url.as_ref().zip(cluster.url_checksum().await?) else { return Ok(()) };
+    let names = store.list("").await?;
+    if remote::checksum(ours).to_string() == theirs || own.is_some_and(|own| names.contains(&own.to_string())) {
+        return Ok(());
+    }
+    Err(format!(
+        "the cluster has another `{URL}`; copy the source's folder there. If both name the same bucket, create any tiered topic first, \
+         so that the cluster's folder shows it"
+    ))
+}
+
 fn select(catalog: &Catalog, options: &Options) -> Result<Vec<Topic>, Error> {
     let unknown = options.topics.iter().filter(|name| catalog.topics.iter().all(|topic| topic.name != **name));
     Error::unless_empty(unknown.map(|name| format!("the catalog has no topic `{name}`; --dry-run without --topic lists them")).collect())?;
@@ -191,7 +229,7 @@ fn select(catalog: &Catalog, options: &Options) -> Result<Vec<Topic>, Error> {
         let configs = stored.chain(replaced).filter(|it| !it.0.ends_with(".throttled.replicas"));
         entry.configs = configs.map(|(name, value)| (name.clone(), value.clone())).collect();
         entry.replication_factor = options.replication_factor.unwrap_or(topic.replication_factor);
-        Topic { entry, manifests: Vec::new(), done: Vec::new(), exists: false, target: None }
+        Topic { entry, manifests: Vec::new(), done: Vec::new(), transactions: Vec::new(), exists: false, target: None }
     };
     Ok(catalog.topics.iter().filter(|topic| options.topics.is_empty() || options.topics.contains(&topic.name)).map(restored).collect())
 }
@@ -207,19 +245,22 @@ impl Topic {
     }
 
     /// `restored` is the manifest of a partition that an earlier run has restored.
-    fn shortfall(&self, source: Option<&Manifest>, restored: Option<&Manifest>) -> Option<String> {
-        let Some(source) = source else {
-            return Some("the source has no manifest, so the partition is empty; it was never uploaded, or objects are missing".to_owned());
+    fn shortfalls(&self, source: Option<&Verified>, restored: Option<&Manifest>) -> Vec<String> {
+        let Some(Verified { manifest: source, lost, .. }) = source else {
+            return vec!["the source has no object of it, so it is empty; it was never uploaded, or its folder is missing".to_owned()];
         };
-        if let Some(end) =
-            restored.zip(self.target).map(|(it, target)| it.end_before(target.leader_epoch)).filter(|end| *end < source.end())
-        {
-            return Some(format!(
-                "an earlier restore ended at offset {end}, but the source now ends at {}; delete the topic, and restore it again",
-                source.end()
-            ));
+        let Some((restored, target)) = restored.zip(self.target) else {
+            let gaps = source.gaps(source.end()).map(|gap| format!("the source lacks the offsets {} to {}", gap.start, gap.end));
+            return if lost.is_empty() { gaps.collect() } else { lost.clone() };
+        };
+        let end = restored.end_before(target.leader_epoch);
+        if end < source.end() {
+            let now = source.end();
+            return vec![format!(
+                "an earlier restore ended at offset {end}, but the source now ends at {now}; delete the topic, and restore it again"
+            )];
         }
-        source.gaps(source.end()).next().map(|gap| format!("the source lacks the offsets {} to {}", gap.start, gap.end))
+        restored.gaps(end).map(|gap| format!("an earlier restore has left out the offsets {} to {}", gap.start, gap.end)).collect()
     }
 
     fn adopt(&mut self, existing: &Existing, warnings: &mut Vec<String>) -> Result<(), String> {

@@ -2,16 +2,14 @@
 
 use super::cluster::{Cluster, POLL_INTERVAL};
 use super::store::{Store, in_parallel};
+use super::verify::{RELOADS_MAX, TOO_FAST, describe_loss};
 use super::{Error, Plan, Topic};
 use crate::client::admin::Admin;
 use crate::remote::Bucket;
 use klamm_core::collections::SortedSet;
 use klamm_core::remote::layout::{self, PartitionDir, SegmentName};
-use klamm_core::remote::{Manifest, RemoteSegment};
+use klamm_core::remote::{Manifest, RemoteFault, RemoteSegment};
 use tokio::time::Instant;
-
-/// How often a partition's manifest is read again because a running source has deleted segments.
-const RELOADS_MAX: usize = 10;
 
 /// Called with the size of each segment that has been copied, or was there already.
 type Progress<'a> = &'a (dyn Fn(u64) + Sync);
@@ -38,7 +36,10 @@ impl Plan {
         for ((topic, at), copied) in pending.into_iter().zip(copied) {
             let topic = &mut self.topics[topic];
             match copied {
-                Ok(manifest) => (topic.manifests[at], topic.done[at]) = (manifest, true),
+                Ok((manifest, lost)) => {
+                    (topic.manifests[at], topic.done[at]) = (manifest, true);
+                    self.shortfalls.extend(lost.iter().map(|what| format!("{}: {what}", topic.partition(at))));
+                }
                 Err(why) => problems.push(format!("cannot restore {}: {why}", topic.partition(at))),
             }
         }
@@ -51,7 +52,7 @@ impl Plan {
     /// The cluster's own catalog shows that it uses this bucket. Its URL may be spelled differently.
     async fn await_catalog(&self, store: &Store<'_>, deadline: Instant) -> Result<(), String> {
         let Some(owner) = self.topics.iter().find_map(|topic| Some(topic.target?.id.owner())) else { return Ok(()) };
-        while layout::newest(&store.list(&layout::catalog_dir(owner)).await?).is_none() {
+        while layout::newest(&store.list(&layout::catalog_dir(owner)).await?).next().is_none() {
             if Instant::now() >= deadline {
                 return Err(format!(
                     "the cluster has not written its folder {owner} to this bucket; check that its `remote.log.storage.url` names the \
@@ -64,36 +65,42 @@ impl Plan {
     }
 }
 
+/// A restored manifest, and the segments that were missing.
+type Copied = (Manifest, Vec<String>);
+
 /// Copies a partition's segments, and then its manifest. The inner error concerns this partition only.
-async fn copy(store: &Store<'_>, topic: &Topic, at: usize, progress: Progress<'_>) -> Result<Result<Manifest, String>, String> {
+async fn copy(store: &Store<'_>, topic: &Topic, at: usize, progress: Progress<'_>) -> Result<Result<Copied, String>, String> {
     let Some((source, target)) = topic.entry.remote.zip(topic.target) else { return Ok(Err("its topic was deleted".to_owned())) };
     let (index, mut manifest) = (topic.partition(at).partition, topic.manifests[at].clone());
     let (from, to) = (PartitionDir::new(source, index), PartitionDir::new(target.id, index));
-    let mut present: SortedSet<SegmentName> = store.list(&to.segments()).await?.iter().filter_map(|it| SegmentName::parse(it)).collect();
-    progress(manifest.segments().iter().filter(|it| present.contains(&it.name)).map(|it| u64::from(it.bytes)).sum());
+    let listed: SortedSet<SegmentName> = store.list(&to.segments()).await?.iter().filter_map(|it| SegmentName::parse(it)).collect();
+    let mut present = SortedSet::new();
     for _ in 0..=RELOADS_MAX {
         if manifest.leader_epoch() >= target.leader_epoch {
             return Ok(Err("the source's leader epoch has passed that of the new topic; delete the topic and restore it again".to_owned()));
         }
         let missing: Vec<RemoteSegment> = manifest.segments().iter().filter(|it| !present.contains(&it.name)).copied().collect();
         let copy_one = |at: usize| {
-            let RemoteSegment { name, bytes, .. } = missing[at];
+            let (segment, is_listed) = (missing[at], listed.contains(&missing[at].name));
             async move {
-                store.copy(&from.segment(name), &to.segment(name)).await.inspect(|found| progress(if *found { bytes.into() } else { 0 }))
+                store.copy(from, to, segment, is_listed).await.inspect(|found| progress(if *found { segment.bytes.into() } else { 0 }))
             }
         };
         let found = in_parallel(missing.len(), copy_one).await?;
         present.extend(missing.iter().zip(found).filter(|(_, found)| *found).map(|(segment, _)| segment.name));
-        let Some(lost) = missing.iter().rfind(|it| !present.contains(&it.name)) else {
-            return store.publish(&manifest, to).await.map(|()| Ok(manifest));
-        };
-        match store.manifest(from).await? {
-            Some(newer) if !newer.lists(lost.name) => manifest = newer,
-            Some(_) => {
-                return Ok(Err(format!("{}, with the offsets {} to {}, does not exist", from.segment(lost.name), lost.base, lost.end)));
+        let lost: Vec<&RemoteSegment> = missing.iter().filter(|it| !present.contains(&it.name)).collect();
+        if let Some(last) = lost.last() {
+            let Some(newer) = store.source_manifest(from).await? else {
+                return Ok(Err("the source has deleted its topic; delete the new topic too".to_owned()));
+            };
+            if !newer.lists(last.name) {
+                manifest = newer;
+                continue;
             }
-            None => return Ok(Err("the source has deleted its topic; delete the new topic too".to_owned())),
         }
+        lost.iter().for_each(|segment| manifest.forget(segment.name));
+        let lost = lost.iter().map(|segment| describe_loss(from, segment, &RemoteFault::NotFound.to_string())).collect();
+        return store.publish(&manifest, to).await.map(|()| Ok((manifest, lost)));
     }
-    Ok(Err("the source deletes segments faster than they are copied; stop it, or raise its retention".to_owned()))
+    Ok(Err(TOO_FAST.to_owned()))
 }

@@ -2,13 +2,18 @@
 
 use crate::remote::Bucket;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use klamm_core::id::Offset;
 use klamm_core::remote::layout::{self, PartitionDir};
-use klamm_core::remote::{LoadStep, Manifest, ManifestLoader, RemoteFault, RemoteOp, RemoteOutcome};
+use klamm_core::remote::{
+    Inspection, LoadStep, Manifest, ManifestLoader, Rebuilder, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment,
+};
 use std::future::Future;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
 const REQUESTS_MAX: usize = 32;
+/// The segments that are being verified take at most this much memory, unless there is only one.
+const DOWNLOAD_BYTES_MAX: u32 = 256 << 20;
 const RETRIES: u32 = 5;
 /// It doubles with each retry.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
@@ -16,25 +21,77 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 pub(super) struct Store<'a> {
     bucket: &'a dyn Bucket,
     requests: Semaphore,
+    memory: Semaphore,
 }
 
 impl<'a> Store<'a> {
     pub(super) fn new(bucket: &'a dyn Bucket) -> Self {
-        Self { bucket, requests: Semaphore::new(REQUESTS_MAX) }
+        Self { bucket, requests: Semaphore::new(REQUESTS_MAX), memory: Semaphore::new(DOWNLOAD_BYTES_MAX as usize) }
     }
 
     pub(super) async fn list(&self, dir: &str) -> Result<Vec<String>, String> {
         retry(|| self.list_once(dir)).await
     }
 
-    /// Reads the newest catalog or group file in a folder. A running cluster may replace it between the listing and the read.
-    pub(super) async fn newest<T>(&self, dir: &str, decode: fn(&[u8]) -> Result<T, String>) -> Result<Option<T>, String> {
-        retry(|| async move {
-            let Some(key) = layout::newest(&self.list_once(dir).await?).map(|name| format!("{dir}/{name}")) else { return Ok(None) };
-            let content = self.perform(RemoteOp::Get { key: key.clone() }).await.map_err(|fault| fault.to_string());
-            content.and_then(|reply| decode(&reply.into_content())).map(Some).map_err(|why| format!("cannot read {key}: {why}"))
+    /// Reads an intact copy of the newest catalog or group file in a folder. A running cluster may replace it between the listing and the read.
+    /// The inner error says that all copies are corrupt.
+    pub(super) async fn newest<T>(&self, dir: &str, decode: fn(&[u8]) -> Result<T, String>) -> Result<Result<Option<T>, String>, String> {
+        confirm(|| async move {
+            let mut found = Ok(Ok(None));
+            for key in layout::newest(&self.list_once(dir).await?).map(|name| format!("{dir}/{name}")) {
+                let unreadable = |why: String| format!("cannot read {key}: {why}");
+                found = match self.perform(RemoteOp::Get { key: key.clone() }).await.map(|reply| decode(&reply.into_content())) {
+                    Ok(Ok(document)) => return Ok(Ok(Some(document))),
+                    Ok(Err(why)) => found.and(Ok(Err(unreadable(why)))),
+                    Err(fault) => Err(unreadable(fault.to_string())),
+                };
+            }
+            found
         })
         .await
+    }
+
+    /// The inner error says that the object is corrupt.
+    pub(super) async fn read<T>(&self, key: &str, decode: fn(&[u8]) -> Result<T, String>) -> Result<Result<T, String>, String> {
+        confirm(|| async move {
+            let reply = self.perform(RemoteOp::Get { key: key.to_owned() }).await.map_err(|fault| format!("cannot read {key}: {fault}"))?;
+            Ok(decode(&reply.into_content()))
+        })
+        .await
+    }
+
+    /// Rebuilds it from the segments if necessary.
+    pub(super) async fn source_manifest(&self, dir: PartitionDir) -> Result<Option<Manifest>, String> {
+        retry(|| async move {
+            let (mut rebuilder, mut op) = Rebuilder::start(dir, Offset::ZERO);
+            loop {
+                match rebuilder.advance(self.perform(op).await)? {
+                    LoadStep::Next(next, next_op) => (rebuilder, op) = (next, next_op),
+                    LoadStep::Done(manifest) => return Ok(manifest),
+                }
+            }
+        })
+        .await
+    }
+
+    /// The inner error says that the segment is missing or corrupt.
+    pub(super) async fn inspect(&self, dir: PartitionDir, segment: RemoteSegment) -> Result<Result<Inspection, String>, String> {
+        confirm(|| async move {
+            let _memory = self.memory.acquire_many(segment.bytes.min(DOWNLOAD_BYTES_MAX)).await.expect("the semaphore is never closed");
+            match self.perform(dir.inspect(segment.name)).await {
+                Ok(reply) => Ok(reply.into_inspection().and_then(|found| found.matching(&segment))),
+                Err(fault) => self.absence(dir, segment, fault).await.map(Err),
+            }
+        })
+        .await
+    }
+
+    /// Succeeds if a request has failed because the segment does not exist. Some stores deny access to a missing object.
+    async fn absence(&self, dir: PartitionDir, segment: RemoteSegment, fault: RemoteFault) -> Result<String, String> {
+        if fault != RemoteFault::NotFound && self.list_once(&dir.segments()).await?.contains(&segment.name.to_string()) {
+            return Err(format!("cannot read or copy {}: {fault}", dir.segment(segment.name)));
+        }
+        Ok(RemoteFault::NotFound.to_string())
     }
 
     pub(super) async fn manifest(&self, dir: PartitionDir) -> Result<Option<Manifest>, String> {
@@ -50,16 +107,31 @@ impl<'a> Store<'a> {
         .await
     }
 
-    /// Returns `false` if the original does not exist.
-    pub(super) async fn copy(&self, from: &str, to: &str) -> Result<bool, String> {
-        retry(|| async move {
-            match self.perform(RemoteOp::Copy { from: from.to_owned(), to: to.to_owned() }).await {
+    /// Returns `false` if the original does not exist. A copy that `is_listed` is kept if it is whole.
+    pub(super) async fn copy(&self, from: PartitionDir, to: PartitionDir, segment: RemoteSegment, is_listed: bool) -> Result<bool, String> {
+        if is_listed && self.check_size(to, segment).await.is_ok() {
+            return Ok(true);
+        }
+        let copy = || async move {
+            match self.perform(RemoteOp::Copy { from: from.segment(segment.name), to: to.segment(segment.name) }).await {
                 Ok(_) => Ok(true),
-                Err(RemoteFault::NotFound) => Ok(false),
-                Err(fault) => Err(format!("cannot copy {from} to {to}: {fault}")),
+                Err(fault) => self.absence(from, segment, fault).await.map(|_| false),
             }
-        })
-        .await
+        };
+        if !retry(copy).await? {
+            return Ok(false);
+        }
+        retry(|| self.check_size(to, segment)).await.map(|()| true)
+    }
+
+    /// Azure accepts a copy before it has finished.
+    async fn check_size(&self, dir: PartitionDir, segment: RemoteSegment) -> Result<(), String> {
+        let (key, size) = (dir.segment(segment.name), segment.object_bytes());
+        match self.perform(RemoteOp::GetRanges { key: key.clone(), ranges: std::iter::once(size - 1..size).collect() }).await {
+            Ok(RemoteReply::Ranges(parts)) if parts.iter().any(|part| !part.is_empty()) => Ok(()),
+            Ok(_) => Err(format!("the copy {key} is incomplete")),
+            Err(fault) => Err(format!("the copy {key} is incomplete: {fault}")),
+        }
     }
 
     /// Creates a partition's first manifest, unless an earlier attempt has. Its leader may have replaced that one already.
@@ -98,6 +170,16 @@ async fn retry<T, F: Future<Output = Result<T, String>>>(attempt: impl Fn() -> F
         tokio::time::sleep(FIRST_BACKOFF * (1 << failures)).await;
     }
     attempt().await
+}
+
+/// Like `retry`, but also repeats an attempt that finds damage, which may have happened in transit.
+async fn confirm<T, F: Future<Output = Result<Result<T, String>, String>>>(attempt: impl Fn() -> F) -> Result<Result<T, String>, String> {
+    for _ in 0..RETRIES {
+        if let Ok(intact) = retry(&attempt).await? {
+            return Ok(Ok(intact));
+        }
+    }
+    retry(attempt).await
 }
 
 /// Runs `count` tasks, a bounded number at a time, and returns their results in order. The first error cancels the others.

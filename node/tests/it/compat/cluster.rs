@@ -60,6 +60,11 @@ impl Cluster {
         assert!(process.wait().success(), "{}", process.output());
     }
 
+    /// Returns the paths that `find` prints for these arguments, in the folders of all nodes.
+    pub(super) fn find(&self, arguments: &str) -> String {
+        self.sites.iter().map(|site| site.run(Command::new("find").args(arguments.split(' '))).expect("find runs")).collect()
+    }
+
     pub(super) fn kill(&mut self) {
         self.processes.clear();
     }

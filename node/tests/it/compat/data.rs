@@ -63,14 +63,23 @@ async fn format_version_6_opens_whole() {
     assert_opens_whole("format-6").await;
 }
 
-/// First the node serves its bucket, and then a new cluster is restored from the bucket alone.
 #[test]
 fn format_version_7_opens_whole() {
+    assert_bucket_opens_whole("format-7");
+}
+
+#[test]
+fn the_bucket_of_format_version_10_opens_whole() {
+    assert_bucket_opens_whole("format-10");
+}
+
+/// First the node serves its bucket, and then a new cluster is restored from the bucket alone.
+fn assert_bucket_opens_whole(fixture: &str) {
     for is_restored in [false, true] {
-        let site = Site::new("format-7", "");
+        let site = Site::new(&format!("{fixture}-bucket"), "");
         let url = format!("file://{}", site.path("bucket").display());
         site.write("server.properties", format!("{}remote.log.storage.url={url}", recorded("format-7/server.properties")));
-        site.run(Command::new("tar").arg("-xzf").arg(path("format-7/data.tar.gz"))).expect("tar extracts the fixture");
+        site.run(Command::new("tar").arg("-xzf").arg(path(&format!("{fixture}/data.tar.gz")))).expect("tar extracts the fixture");
         if is_restored {
             std::fs::remove_dir_all(site.path("data")).unwrap();
             site.format().unwrap();
@@ -81,7 +90,7 @@ fn format_version_7_opens_whole() {
         if is_restored {
             run("restore server.properties");
         }
-        assert_eq!(run("consume orders --from-beginning --read-committed -e -f json"), recorded("format-7/records.txt"));
+        assert_eq!(run("consume orders --from-beginning --read-committed -e -f json"), recorded(&format!("{fixture}/records.txt")));
         let group = run("group describe readers");
         assert!(group.lines().any(|line| line.split_whitespace().take(3).eq(["orders", "0", "50"])), "{group}");
     }
@@ -90,7 +99,7 @@ fn format_version_7_opens_whole() {
 /// Its provisional manifest ends before the local log starts. The uploaded records count as deleted only under the URL with which tiering was enabled.
 #[test]
 fn format_version_8_opens_whole() {
-    for (is_moved, uploaded) in [(false, 0..0), (true, 0..18)] {
+    for is_moved in [false, true] {
         let site = Site::new("format-8", recorded("format-8/server.properties"));
         if is_moved {
             site.write(
@@ -100,8 +109,14 @@ fn format_version_8_opens_whole() {
         }
         site.run(Command::new("tar").arg("-xzf").arg(path("format-8/data.tar.gz"))).expect("tar extracts the fixture");
         let mut node = site.serve();
-        let consumed = klamm(&site, &format!("consume orders --from-beginning -e -f %o=%v -b {}", node.address()), "");
-        assert_eq!(consumed, Ok(uploaded.chain(1900..2000).map(|offset| format!("{offset}=record-{offset:030}\n")).collect()));
+        let address = node.address();
+        let consume = |range: &str| klamm(&site, &format!("consume orders {range} -f %o=%v -b {address}"), "");
+        let records = |offsets: std::ops::Range<i64>| Ok(offsets.map(|offset| format!("{offset}=record-{offset:030}\n")).collect());
+        if is_moved {
+            assert_eq!(consume("--from-beginning -n 18"), records(0..18));
+            assert!(consume("--from 18 -e").unwrap_err().contains("offset 18 is invalid or lost"));
+        }
+        assert_eq!(consume(if is_moved { "--from 1900 -e" } else { "--from-beginning -e" }), records(1900..2000));
     }
 }
 
@@ -109,6 +124,26 @@ fn format_version_8_opens_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn format_version_9_opens_whole() {
     assert_opens_whole("format-9").await;
+}
+
+/// Its journals have their new names.
+#[tokio::test(flavor = "multi_thread")]
+async fn format_version_10_opens_whole() {
+    assert_opens_whole("format-10").await;
+}
+
+/// The segments lack the records that are in the journals, as after a power loss.
+#[tokio::test(flavor = "multi_thread")]
+async fn cleaning_up_temporary_files_deletes_no_record() {
+    let mut cluster = Cluster::unpack("format-10");
+    cluster.find(". -name *.tmp -delete");
+    cluster.start().await;
+    assert_contents(&cluster, &recorded("format-10/cluster.txt").lines().map(str::to_owned).collect()).await;
+
+    let guards = |cluster: &Cluster| cluster.find(". -type d -name journal-*.pending.tmp").lines().count();
+    assert_eq!(guards(&cluster), 3, "an older release could start without the journal");
+    cluster.stop_last();
+    assert_eq!(guards(&cluster), 2);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A bucket that is empty, older, or shared with a copy of the cluster, and single objects that are lost.
 
-use super::{EARLIEST, EARLIEST_LOCAL, LAST_TIERED, Tiered, count_files};
+use super::{EARLIEST, EARLIEST_LOCAL, LAST_TIERED, Tiered};
 use crate::process::Site;
 use klamm_core::remote::Generation;
 use rustix::process::Signal;
@@ -13,19 +13,19 @@ fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("the test has set it up").success());
 }
 
-fn sorted_entries(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn sorted_entries(dir: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<PathBuf> = std::fs::read_dir(dir).expect("the test has set it up").flatten().map(|entry| entry.path()).collect();
     paths.sort();
     paths
 }
 
 impl Tiered {
-    fn folder(&self) -> PathBuf {
+    pub(super) fn folder(&self) -> PathBuf {
         sorted_entries(&self.site.path("bucket")).into_iter().find(|path| path.is_dir()).expect("the test has set it up")
     }
 
     /// The folder of `t-0`.
-    fn partition(&self) -> PathBuf {
+    pub(super) fn partition(&self) -> PathBuf {
         sorted_entries(&self.folder().join("topics")).pop().expect("the test has set it up").join("0")
     }
 
@@ -194,19 +194,4 @@ fn a_lost_or_corrupt_segment_is_uploaded_again_before_its_local_records_go() {
         assert_eq!(tiered.node.output().matches("uploading again from offset").count() as i64, end / 100);
         tiered.assert_reads("--from-beginning", 0..end);
     }
-}
-
-#[test]
-fn a_lost_manifest_moves_no_log_start() {
-    let mut tiered = Tiered::start("tiered-lost-manifest");
-    tiered.tier_later();
-    tiered.produce(0..20);
-    tiered.await_only_remote(20);
-    let partition = tiered.partition();
-    tiered.while_stopped(Signal::TERM, |site| std::fs::rename(partition.join("manifests"), site.path("manifests")).unwrap());
-    tiered.await_problem("put its manifest back");
-    assert_eq!((tiered.offset(EARLIEST), count_files(&partition, "/manifests/")), (None, 0));
-
-    std::fs::rename(tiered.site.path("manifests"), partition.join("manifests")).unwrap();
-    tiered.assert_reads("--from-beginning", 0..20);
 }

@@ -40,7 +40,7 @@ impl Runner {
         klamm::observer::install(None);
         self.states.values().map(|it| it.machine).chain(self.clients.values().map(|it| it.machine)).for_each(|it| self.madsim.kill(it));
         let (knobs, mut rng) =
-            (TieringKnobs { outage: None, swap: None, damaged_at: None, ..knobs }, rng::stream(self.plan.seed, "restore"));
+            (TieringKnobs { outage: None, swap: None, damaged_at: None, full_at: None, ..knobs }, rng::stream(self.plan.seed, "restore"));
         let plan = Plan { tiering: Some(knobs), ..Plan::plain(self.plan.seed, 1) };
         let (bucket, (tell, _news)) = (bucket::Client::of(Bucket::new(plan.seed, knobs, objects), &self.clock), mpsc::unbounded_channel());
         let pace = Arc::new(Pace::new(NODE, self.chance.clone(), self.clock.clone(), self.log.clone(), tell.clone()));

@@ -175,7 +175,8 @@ impl ReplicaManager {
 
     /// Where an empty follower starts: it skips what is uploaded (KIP-1023), unless the topic keeps all records locally.
     pub(crate) fn replication_start(&self, id: PartitionId, log: &Log, high: Offset) -> Offset {
-        let manifest = self.manifest(id).filter(|_| self.tiered_topic(id).is_some_and(|topic| !topic.keeps_all_locally));
+        let manifest =
+            self.manifest(id).filter(|it| it.rebuilt().is_none() && self.tiered_topic(id).is_some_and(|topic| !topic.keeps_all_locally));
         manifest.map_or(log.start(), |manifest| manifest.end().min(high).max(log.start()))
     }
 
@@ -230,11 +231,17 @@ impl ReplicaManager {
         self.manifest(id)?.segments_from(offset).next().filter(|segment| segment.base <= offset)
     }
 
+    /// Retention deletes local records during an outage, and the next manifest then starts after them.
+    fn may_have_expired(&self, id: PartitionId, offset: Offset) -> bool {
+        self.remote_log(id).is_some_and(|log| log.verified_in.is_none()) || self.wanted_start(id).is_some_and(|start| offset < start)
+    }
+
     /// `offset` is below the start of a leader's `log`.
     pub(crate) fn remote_read(&self, id: PartitionId, log: &Log, offset: Offset) -> RemoteRead<'_> {
         match (self.log_start(id, log), self.remote_segment(id, offset)) {
             (start, _) if offset < start.unwrap_or_default() => RemoteRead::Deleted,
             (None, _) => RemoteRead::Pending,
+            (Some(_), None) if self.may_have_expired(id, offset) => RemoteRead::Pending,
             (Some(_), None) => RemoteRead::Gap,
             (Some(_), Some(_)) => self.remote.cache.block(id, offset).map_or(RemoteRead::Pending, RemoteRead::Cached),
         }

@@ -118,7 +118,10 @@ impl ReplicaManager {
         let is_match = |segment: &&RemoteSegment| segment.max_timestamp >= time;
         let found = remote.manifest.segments_from(from).take_while(|segment| segment.base < log.start()).find(is_match);
         // The match may have been among lost records.
-        if remote.manifest.gaps(found.map_or(log.start(), |segment| segment.base)).any(|gap| gap.end > from) {
+        if let Some(gap) = remote.manifest.gaps(found.map_or(log.start(), |segment| segment.base)).find(|gap| gap.end > from) {
+            if self.may_have_expired(id, gap.start) {
+                return Next::Wait;
+            }
             self.finish_search(search, Err(StoreFault::Gone));
             return Next::Submitted;
         }

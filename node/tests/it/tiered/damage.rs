@@ -1,0 +1,96 @@
+//! Manifests that are corrupt or lost, and what a bucket costs or blocks while nothing is uploaded.
+
+use super::ownership::sorted_entries;
+use super::{EARLIEST, EARLIEST_LOCAL, Tiered};
+use rustix::process::Signal;
+use std::path::Path;
+
+fn flip(path: &Path) {
+    let mut content = std::fs::read(path).expect("it is listed");
+    content[20] ^= 1;
+    std::fs::write(path, content).expect("it is listed");
+}
+
+fn remove(path: &Path) {
+    std::fs::remove_file(path).expect("it is listed");
+}
+
+impl Tiered {
+    fn restart_with(&mut self, property: &str) {
+        let settings = std::fs::read_to_string(self.site.path("server.properties")).expect("the test has written it");
+        self.site.write("server.properties", format!("{settings}{property}\n"));
+        self.while_stopped(Signal::TERM, |_| {});
+    }
+}
+
+#[test]
+fn a_corrupt_or_lost_manifest_is_rebuilt_from_the_segments() {
+    let mut tiered = Tiered::start("tiered-rebuild");
+    tiered.restart_with("remote.log.orphan.check.interval.ms=50");
+    let (mut end, damages): (i64, [fn(&Path); 2]) = (0, [flip, remove]);
+    for (damage, is_base) in damages.into_iter().flat_map(|damage| [(damage, false), (damage, true)]) {
+        let manifests = tiered.partition().join("manifests");
+        let mut has_base = false;
+        while !has_base {
+            tiered.produce(end..end + 100);
+            end += 100;
+            tiered.await_only_remote(end);
+            tiered.while_stopped(Signal::TERM, |_| {
+                let all = sorted_entries(&manifests);
+                has_base = all.len() == 2 && end > 300;
+                all.get(usize::from(!is_base)).filter(|_| has_base).into_iter().for_each(|path| damage(path));
+            });
+        }
+        tiered.assert_reads("--from-beginning", 0..end);
+    }
+    tiered.produce(end..end + 10);
+    tiered.await_only_remote(end + 10);
+
+    let manifests = tiered.partition().join("manifests");
+    tiered.while_stopped(Signal::TERM, |_| std::fs::remove_dir_all(&manifests).unwrap());
+    tiered.assert_reads("--from-beginning", 0..end + 10);
+    tiered.produce(end + 10..end + 20);
+    tiered.await_only_remote(end + 20);
+    assert!(tiered.node.output().contains("rebuilt the manifest from its segments"));
+    tiered.crash_and_restart();
+    tiered.assert_reads("--from-beginning", 0..end + 20);
+    tiered.run("cluster health").unwrap();
+}
+
+#[test]
+fn expired_local_records_go_during_an_outage_and_leave_no_gap() {
+    let mut tiered = Tiered::start("tiered-expiry-in-outage");
+    tiered.produce(0..20);
+    tiered.await_only_remote(20);
+    std::fs::rename(tiered.site.path("bucket"), tiered.site.path("unmounted")).unwrap();
+    tiered.run("topic configure t --set retention.ms=100").unwrap();
+    for end in [30, 40, 50] {
+        tiered.produce(end - 10..end);
+        tiered.until("the segment is rolled", || tiered.site.path(&format!("data/t-0/{end:020}.log")).exists());
+    }
+    tiered.until("all but the last segment are deleted", || tiered.offset(EARLIEST_LOCAL) >= Some(40));
+
+    tiered.while_stopped(Signal::KILL, |site| std::fs::rename(site.path("unmounted"), site.path("bucket")).unwrap());
+    tiered.until("the records expire in the bucket", || tiered.offset(EARLIEST) == Some(50));
+    tiered.run("cluster health").unwrap();
+}
+
+#[test]
+fn an_idle_partition_stops_writing_to_the_bucket() {
+    let mut tiered = Tiered::start("tiered-idle");
+    tiered.restart_with("remote.log.orphan.check.interval.ms=20");
+    tiered.produce(0..20);
+    tiered.await_only_remote(20);
+    let manifests = || sorted_entries(&tiered.partition().join("manifests"));
+    let is_quiet = || {
+        let before = manifests();
+        // Each catalog is one interval later.
+        let catalog = || sorted_entries(&tiered.folder().join("catalog"));
+        for _ in 0..3 {
+            let last = catalog();
+            tiered.until("the catalog is written again", || catalog() != last);
+        }
+        manifests() == before
+    };
+    assert!((0..3).any(|_| is_quiet()));
+}
