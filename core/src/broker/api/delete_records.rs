@@ -48,6 +48,12 @@ impl PendingDelete {
         });
         self.waits.is_empty()
     }
+
+    /// Whether the last partition is tiered and still waits. Each manifest wakes the request, so checking all partitions each time would be quadratic.
+    fn awaits_last_manifest(&self, image: &Image, replicas: &ReplicaManager) -> bool {
+        let last = self.waits.last().filter(|wait| replicas.tiered_topic(wait.id).is_some());
+        last.is_some_and(|wait| low_watermark(image, replicas, wait.id).is_ok_and(|low| low < wait.to))
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -96,7 +102,7 @@ impl DeleteRecordsHandler {
     pub(crate) fn resume(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager) {
         if std::mem::take(&mut self.is_woken) {
             self.delayed
-                .remove_if(|pending| pending.update(image, replicas))
+                .remove_if(|pending| !pending.awaits_last_manifest(image, replicas) && pending.update(image, replicas))
                 .into_iter()
                 .for_each(|(token, pending)| cx.reply(token, pending.response));
         }
@@ -112,6 +118,7 @@ impl DeleteRecordsHandler {
                 let is_deleted = |leader: &&Leader| replicas.log_start(wait.id, &leader.log) >= Some(wait.to);
                 replicas.leader(wait.id).filter(is_deleted).is_some_and(|leader| lowest_start(image, leader, wait.to) == wait.to)
             };
+            pending.update(image, replicas);
             pending.waits.retain(is_local);
             if pending.waits.is_empty() || cx.now() >= pending.local_deadline {
                 cx.reply(token, pending.response);

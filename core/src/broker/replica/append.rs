@@ -3,7 +3,6 @@
 use super::events::{Leadership, MetadataLogEvent, ReplicaEvent};
 use super::{METADATA, Operation, ReplicaManager};
 use crate::broker::context::{Context, StoreOutcome};
-use crate::broker::storage::CheckpointFile;
 use crate::config::topic::TimestampType;
 use crate::controller::Image;
 use crate::error::ErrorCode;
@@ -278,7 +277,7 @@ impl ReplicaManager {
         assert!(to <= high, "the log start offset {to} would pass the high watermark {high}");
         self.update_log(cx, id, |log, ops| log.raise_start(to, ops));
         self.delete_old_segments(cx, id);
-        self.storage.mark_checkpoint_outdated(dir, CheckpointFile::LogStarts);
+        self.checkpoint_log_start(cx, id, dir);
     }
 
     /// Deletes the segments below a log's start, as far as a producer snapshot covers them.

@@ -1,7 +1,7 @@
 //! Collects the replicas' offsets for the checkpoint files.
 //!
 //! High watermarks are written every `replica.high.watermark.checkpoint.interval.ms`, and at once after a truncation below one. That of the metadata log
-//! is read only by `metadata/history.rs`. Log start offsets are written when one moves.
+//! is read only by `metadata/history.rs`. Log start offsets are written when one moves, or shortly after if it is tiered.
 
 use super::events::ReplicaEvent;
 use super::log_state::LogState;
@@ -15,6 +15,10 @@ use crate::id::{DirId, Offset};
 use crate::log::Log;
 use crate::partition::{Partition, PartitionId};
 use crate::store::op::StoreOp;
+use std::time::Duration;
+
+/// How long the start of a tiered log waits for its checkpoint, for each replica of the broker. It is many times the cost of an entry.
+const START_DELAY_PER_REPLICA: Duration = Duration::from_micros(20);
 
 impl ReplicaManager {
     /// The periodic task: writes what has changed, and repeats failed writes.
@@ -39,6 +43,16 @@ impl ReplicaManager {
         let lacking = self.table.values().filter(|p| p.open_log().is_some_and(Log::lacks_indexes) && is_due(self, p.id));
         for id in lacking.map(|partition| partition.id).collect::<Vec<_>>() {
             self.update_log(cx, id, |log, _| log.seal_indexes());
+        }
+    }
+
+    /// Has the new start of a log written. Each tiered log moves its start in an input of its own, and a write lists all logs. So their writes
+    /// are combined, and take a bounded share of the time however many logs there are.
+    pub(super) fn checkpoint_log_start(&mut self, cx: &Context, id: PartitionId, dir: DirId) {
+        if self.tiered_topic(id).is_none() {
+            self.storage.mark_checkpoint_outdated(dir, CheckpointFile::LogStarts);
+        } else if !self.timers.is_set(Timer::LogStarts(dir)) {
+            self.timers.set(cx, START_DELAY_PER_REPLICA.saturating_mul(self.table.values().count() as u32), Timer::LogStarts(dir));
         }
     }
 

@@ -54,7 +54,7 @@ pub use traffic::Traffic;
 
 use super::context::{CallOutcome, Calls, Context, Deadline, Operations, StoreOutcome, TimerKind, Timers, earliest};
 use super::health_reports::CurrentLeader;
-use super::storage::{LogManager, StorageEvent};
+use super::storage::{CheckpointFile, LogManager, StorageEvent};
 use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::error::ErrorCode;
@@ -132,6 +132,7 @@ enum Call {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
     Checkpoint,
+    LogStarts(DirId),
     RetryAssignments,
     OfferLeadership(PartitionId),
     ProbeLeader(PartitionId),
@@ -145,7 +146,7 @@ enum Timer {
 impl TimerKind for Timer {
     fn reason(self) -> &'static str {
         match self {
-            Self::Checkpoint => "offset checkpoints",
+            Self::Checkpoint | Self::LogStarts(_) => "offset checkpoints",
             Self::RetryAssignments => "directory assignment retry",
             Self::OfferLeadership(_) => "leadership handover of a corrupt replica",
             Self::ProbeLeader(_) => "replacement of a corrupt log",
@@ -339,6 +340,7 @@ impl ReplicaManager {
     pub(crate) fn on_timer(&mut self, cx: &mut Context, image: &Image) {
         match self.timers.pop_expired(cx) {
             Some(Timer::Checkpoint) => self.checkpoint_all(cx, image),
+            Some(Timer::LogStarts(dir)) => self.write_checkpoint(cx, dir, CheckpointFile::LogStarts),
             Some(Timer::RetryAssignments) => self.send_assignments(cx, image),
             Some(Timer::OfferLeadership(id)) => self.offer_leadership_again(cx, image, id),
             Some(Timer::ProbeLeader(id)) => self.replace_lost_replica(cx, image, id),
