@@ -18,7 +18,7 @@ pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
 pub(super) type Bounds = (Offsets, Offsets);
 
 /// Partitions in one request.
-const BATCH: usize = 1000;
+pub(super) const BATCH: usize = 1000;
 
 /// The offset of each partition at `time`, which may be one of Kafka's special ones. Asks each partition's leader.
 async fn offsets_at(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp) -> Result<Offsets, String> {
@@ -59,7 +59,10 @@ pub(super) async fn known_bounds(admin: &mut Admin, parts: &[TopicPartition]) ->
 }
 
 /// Also returns a line for each partition without a leader.
-async fn by_leader(admin: &mut Admin, parts: &[TopicPartition]) -> Result<(SortedMap<Address, Vec<TopicPartition>>, Vec<String>), String> {
+pub(super) async fn by_leader(
+    admin: &mut Admin,
+    parts: &[TopicPartition],
+) -> Result<(SortedMap<Address, Vec<TopicPartition>>, Vec<String>), String> {
     let mut names = parts.iter().map(|part| part.topic.to_string()).collect::<Vec<_>>();
     names.dedup();
     let (metadata, mut leaders, mut problems) = (admin.metadata(Some(&names)).await?, SortedMap::<_, Vec<_>>::new(), Vec::new());

@@ -1,7 +1,7 @@
 //! `klamm topic trim`: deletes the oldest records of a topic.
 
 use super::TIMEOUT_MS;
-use crate::cli::ask::{accept, leader};
+use crate::cli::ask::{accept, refusal};
 use crate::cli::configs::{self, TOPIC};
 use crate::cli::confirm::{Confirm, records};
 use crate::cli::offsets::{self, Bounds, Offsets};
@@ -13,9 +13,9 @@ use clap::Args;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
-use klamm_core::id::Offset;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use std::collections::BTreeMap;
 
 #[derive(Debug, Args)]
 #[command(after_help = position::HELP)]
@@ -46,12 +46,24 @@ impl Trim {
         if !self.confirm.approve((count > 0).then_some(loss).as_slice())? {
             return Ok(());
         }
-        let metadata = admin.metadata(Some(&[topic])).await?;
-        for (part, offset) in wanted {
-            delete_records(admin, &leader(&metadata, &part)?, &part, offset).await?;
-            outln!("{part}: the log start offset moved from {} to {offset}", starts[&part]);
+        // Each request makes its broker rewrite a checkpoint of all logs, so one for each partition would take quadratic time.
+        let ((leaders, mut problems), mut outcomes) = (offsets::by_leader(admin, &parts).await?, BTreeMap::new());
+        for (at, parts) in &leaders {
+            for batch in parts.chunks(offsets::BATCH) {
+                match delete_records(admin, at, batch, &wanted).await {
+                    Ok(codes) => outcomes.extend(codes),
+                    Err(why) => problems.push(format!("cannot delete records of {} partition(s) at {at}: {why}", batch.len())),
+                }
+            }
         }
-        Ok(())
+        for (part, offset) in &wanted {
+            match outcomes.get(part) {
+                Some(&ErrorCode::NONE) => outln!("{part}: the log start offset moved from {} to {offset}", starts[part]),
+                Some(code) => problems.push(refusal(&format!("cannot delete records of {part}"), *code, None)),
+                None => {}
+            }
+        }
+        if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
     }
 
     /// The new log start offsets.
@@ -94,11 +106,17 @@ async fn check_policy(admin: &mut Admin, topic: &str) -> Result<(), String> {
     Ok(())
 }
 
-async fn delete_records(admin: &mut Admin, at: &Address, part: &TopicPartition, offset: Offset) -> Result<(), String> {
-    let partitions = vec![DeleteRecordsPartition { partition_index: part.partition, offset }];
-    let topics = vec![DeleteRecordsTopic { name: part.topic.to_string(), partitions }];
+/// Sends one request, and returns the outcome for each of `parts`, which are of one topic.
+async fn delete_records(
+    admin: &mut Admin,
+    at: &Address,
+    parts: &[TopicPartition],
+    wanted: &Offsets,
+) -> Result<Vec<(TopicPartition, ErrorCode)>, String> {
+    let partitions = parts.iter().map(|part| DeleteRecordsPartition { partition_index: part.partition, offset: wanted[part] }).collect();
+    let topics = vec![DeleteRecordsTopic { name: parts[0].topic.to_string(), partitions }];
     let response = admin.send_to(at, Request::DeleteRecords(DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS }), 2).await?;
     let Response::DeleteRecords(response) = response else { return Err(unexpected_response(&response)) };
-    let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
-    results.try_for_each(|result| accept(&format!("cannot delete records of {part}"), result.error_code, None))
+    let results = response.topics.iter().flat_map(|topic| &topic.partitions);
+    Ok(results.map(|it| (TopicPartition::new(&*parts[0].topic, it.partition_index.0), it.error_code)).collect())
 }
