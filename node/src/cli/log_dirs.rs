@@ -1,4 +1,4 @@
-//! What the brokers report about their log directories: the sizes of replicas, and whether they are cordoned.
+//! What the brokers report about their log directories: the sizes and tiers of replicas, and whether they are cordoned.
 
 use super::ask::{accept, address};
 use crate::client::admin::{Admin, unexpected_response};
@@ -6,13 +6,15 @@ use klamm_core::client::TopicPartition;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::BrokerId;
 use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult};
+use klamm_core::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult, KlammTiers};
 use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponseBroker, MetadataResponseTopic};
 
 #[derive(Debug, Default)]
 pub(super) struct LogDirs {
     /// The bytes of the largest replica of each partition.
     pub(super) sizes: SortedMap<TopicPartition, u64>,
+    /// Of each replica of a tiered partition.
+    pub(super) tiers: SortedMap<(TopicPartition, BrokerId), KlammTiers>,
     pub(super) cordoned: SortedSet<BrokerId>,
 }
 
@@ -47,6 +49,9 @@ impl LogDirs {
                 let size = self.sizes.entry(TopicPartition::new(topic.name.as_str(), replica.partition_index.0)).or_default();
                 *size = u64::try_from(replica.partition_size).unwrap_or(0).max(*size);
             }
+        }
+        for tiers in response.klamm_tiers {
+            self.tiers.insert((TopicPartition::new(tiers.topic.as_str(), tiers.partition_index.0), broker.node_id), tiers);
         }
         Ok(())
     }

@@ -56,6 +56,12 @@ impl Table {
         Self { heading: heading.into(), rows: rows.into_iter().map(Vec::from).collect() }
     }
 
+    /// Adds the columns of a table with as many rows.
+    pub(super) fn append_columns(&mut self, other: Self) {
+        self.heading.extend(other.heading);
+        self.rows.iter_mut().zip(other.rows).for_each(|(row, more)| row.extend(more));
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }

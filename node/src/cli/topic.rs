@@ -14,12 +14,14 @@ use crate::client::admin::{Admin, unexpected_response};
 use clap::{Args, Subcommand};
 use klamm_core::client::TopicPartition;
 use klamm_core::collections::SharedSort as _;
+use klamm_core::config::remote::ENABLE;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::Uuid;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_core::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use klamm_core::wire::api::metadata::MetadataResponsePartition;
 use serde_json::{Value, json};
 
 /// `ConfigSource` of a value that the topic itself has.
@@ -219,13 +221,17 @@ async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output
                 json!(dirs.sizes.get(&part)),
             ]
         });
-        let table = Table::new(["PARTITION", "LEADER", "REPLICAS", "ISR", "START", "END", "BYTES"], rows);
+        let mut table = Table::new(["PARTITION", "LEADER", "REPLICAS", "ISR", "START", "END", "BYTES"], rows);
+        let settings = configs::describe(admin, None, TOPIC, &name).await;
+        if settings.as_ref().is_ok_and(|settings| configs::value(settings, ENABLE) == Some("true")) {
+            table.append_columns(tiers(&name, &topic.partitions, &dirs));
+        }
         let id = (topic.topic_id != Uuid::ZERO).then(|| topic.topic_id.to_string());
         if !output.json {
             outln!("{name}: {} partition(s){}", topic.partitions.len(), id.as_ref().map(|id| format!(", id {id}")).unwrap_or_default());
             table.print();
         }
-        let mut settings = configs::describe(admin, None, TOPIC, &name).await?;
+        let mut settings = settings?;
         settings.retain(|s| all || s.config_source == DYNAMIC_TOPIC);
         if output.json {
             let settings: Value = settings.into_iter().map(|s| (s.name, s.value)).collect();
@@ -239,6 +245,16 @@ async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output
         outln!("{}", Value::Array(objects));
     }
     Ok(())
+}
+
+/// What the leaders of a tiered topic report.
+fn tiers(name: &str, partitions: &[MetadataResponsePartition], dirs: &LogDirs) -> Table {
+    let rows = partitions.iter().map(|p| {
+        let tiers = dirs.tiers.get(&(TopicPartition::new(name, p.partition_index.0), p.leader_id));
+        let numbers = tiers.map_or([-1; 3], |it| [it.local_start.0, it.uploaded_to.0, it.remote_bytes]);
+        numbers.map(|number| json!((number >= 0).then_some(number)))
+    });
+    Table::new(["LOCAL START", "UPLOADED TO", "REMOTE BYTES"], rows)
 }
 
 /// Apache Kafka would carry out the request.

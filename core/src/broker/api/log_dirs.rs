@@ -7,13 +7,14 @@ use crate::broker::replica::{METADATA, ReplicaManager};
 use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::error::ErrorCode;
-use crate::id::{DirId, PartitionIndex};
+use crate::id::{DirId, Offset, PartitionIndex};
 use crate::partition::Partition;
 use crate::wire::api::alter_replica_log_dirs::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse,
 };
 use crate::wire::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic, KlammAlert,
+    KlammTiers,
 };
 
 pub(crate) fn describe(
@@ -46,7 +47,20 @@ pub(crate) fn describe(
     let results = cx.config().data_dirs().map(result).collect();
     let alerts = cx.alerts().map(|(alert, message)| KlammAlert { is_error: alert.is_error(), message: message.to_owned() });
     let klamm_alerts = if wants_health { alerts.collect() } else { Vec::new() };
-    DescribeLogDirsResponse { results, klamm_alerts, ..Default::default() }
+    let klamm_tiers = replicas.table().values().filter(|p| is_requested(p)).filter_map(|p| describe_tiers(replicas, p)).collect();
+    DescribeLogDirsResponse { results, klamm_alerts, klamm_tiers, ..Default::default() }
+}
+
+fn describe_tiers(replicas: &ReplicaManager, partition: &Partition) -> Option<KlammTiers> {
+    let log = replicas.tiered_topic(partition.id).and(partition.open_log())?;
+    let manifest = partition.leader().and(replicas.manifest(partition.id));
+    Some(KlammTiers {
+        topic: partition.topic.to_string(),
+        partition_index: partition.id.index,
+        local_start: log.start(),
+        uploaded_to: manifest.map_or(Offset::UNKNOWN, |manifest| manifest.end()),
+        remote_bytes: manifest.map_or(-1, |manifest| manifest.bytes().cast_signed()),
+    })
 }
 
 fn describe_dir(cx: &Context, replicas: &ReplicaManager, dir: DirId, is_requested: impl Fn(&Partition) -> bool) -> DescribeLogDirsResult {

@@ -1,7 +1,7 @@
 //! DescribeLogDirs: what the log folders hold.
 
 use crate::error::ErrorCode;
-use crate::id::PartitionIndex;
+use crate::id::{Offset, PartitionIndex};
 use crate::wire::macros::message;
 
 message! {
@@ -23,6 +23,16 @@ message! {
         error_code: ErrorCode = 3..,
         results: Vec<DescribeLogDirsResult> = ..,
         klamm_alerts: Vec<KlammAlert> = 2..; tag 10000,
+        klamm_tiers: Vec<KlammTiers> = 2..; tag 10001,
+    }
+
+    /// An online replica of a tiered partition. Only a leader that has its manifest knows the last two fields; others send -1.
+    KlammTiers {
+        topic: String = ..,
+        partition_index: PartitionIndex = ..,
+        local_start: Offset = ..,
+        uploaded_to: Offset = ..,
+        remote_bytes: i64 = ..,
     }
 
     /// An alert of the broker, for `klamm cluster health`.
