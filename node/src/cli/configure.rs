@@ -1,6 +1,6 @@
 //! Changes the configs of a topic or of brokers, after it has counted the records that the change lets them delete.
 
-use super::ask::address;
+use super::ask::{address, briefly};
 use super::configs::{self, BROKER, Described, TOPIC};
 use super::confirm::{Confirm, records};
 use super::log_dirs::LogDirs;
@@ -8,6 +8,7 @@ use super::output::outln;
 use super::position::Position;
 use super::{offsets, time};
 use crate::client::admin::Admin;
+use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::config::{Layers, Properties, Source, topic};
 use klamm_core::time::Timestamp;
@@ -25,6 +26,8 @@ const KEYS: [&str; 7] = [
     "unclean.leader.election.enable",
 ];
 
+const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
+
 /// Whose configs change: a topic, one broker at its address, or with an empty name all brokers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target<'a> {
@@ -37,8 +40,12 @@ impl Target<'_> {
     pub(super) async fn configure(self, admin: &mut Admin, changes: &[AlterableConfig], confirm: Confirm) -> Result<(), String> {
         let name = configs::resource_name(self.kind, self.name);
         configs::validate(admin, self.at, self.kind, self.name, changes).await?;
-        let unknown = |why| vec![format!("{name}: cannot tell whether this deletes records: {why}")];
-        let losses = self.losses(admin, changes).await.unwrap_or_else(unknown);
+        let unknown = |why| (vec![format!("{name}: cannot tell whether this deletes records: {why}")], false);
+        let (losses, deletes_only_copy) = self.losses(admin, changes).await.unwrap_or_else(unknown);
+        // The broker also accepts a value that was stored long ago, or that a restore has brought along.
+        if deletes_only_copy && confirm.is_unattended() && changes.iter().all(|change| change.name != DELETE_ON_DISABLE) {
+            return Err(format!("{}\nnothing was changed; to confirm, add `--set {DELETE_ON_DISABLE}=true` or `--yes`", losses.join("\n")));
+        }
         if confirm.approve(&losses)? {
             configs::alter(admin, self.at, self.kind, &[self.name.to_owned()], changes).await?;
             outln!("configured {}", name.trim_matches('`'));
@@ -46,9 +53,10 @@ impl Target<'_> {
         Ok(())
     }
 
-    async fn losses(self, admin: &mut Admin, changes: &[AlterableConfig]) -> Result<Vec<String>, String> {
+    /// Also returns whether they may include records that only the bucket has, because tiering is disabled.
+    async fn losses(self, admin: &mut Admin, changes: &[AlterableConfig]) -> Result<(Vec<String>, bool), String> {
         if !changes.iter().any(|change| decides_deletion(&change.name)) {
-            return Ok(Vec::new());
+            return Ok((Vec::new(), false));
         }
         let (topics, source) = if self.kind == TOPIC {
             (vec![self.name.to_owned()], Source::Topic)
@@ -58,7 +66,7 @@ impl Target<'_> {
         };
         // A topic's description omits defaults that are given in hours or minutes. Its owner may not be allowed to read the broker's.
         let defaults = self.describe_broker(admin).await.unwrap_or_default();
-        let mut losses = Vec::new();
+        let (mut losses, mut deletes_only_copy) = (Vec::new(), false);
         for (topic, described) in configs::describe_topics(admin, &topics, &KEYS).await? {
             let mut before = Settings::default();
             before.add(&described?);
@@ -73,10 +81,12 @@ impl Target<'_> {
             // The other brokers may not have this one's overrides.
             after.0.retain(|layer, _| source != Source::Cluster || *layer != Source::Broker);
             for risk in risks(&before, &after) {
-                losses.push(format!("{topic}: {}: {}", differences(&before, &after), risk.describe(admin, &topic, &after).await));
+                let count = risk.count(admin, &topic, &after).await.ok();
+                deletes_only_copy |= risk == Risk::Untiering && count != Some(0);
+                losses.push(format!("{topic}: {}: {}", differences(&before, &after), risk.describe(count)));
             }
         }
-        Ok(losses)
+        Ok((losses, deletes_only_copy))
     }
 
     async fn describe_broker(self, admin: &mut Admin) -> Result<Described, String> {
@@ -166,13 +176,15 @@ fn risks(before: &Settings, after: &Settings) -> Vec<Risk> {
 }
 
 impl Risk {
-    async fn describe(self, admin: &mut Admin, topic: &str, after: &Settings) -> String {
-        let count = records(self.count(admin, topic, after).await.ok());
+    fn describe(self, count: Option<i64>) -> String {
+        let count = records(count);
         match self {
             Self::Age { ms } => format!("this deletes {count} now, and all others once they are {:?} old", millis(ms)),
             Self::Size { bytes } => format!("this deletes the oldest records of partitions with more than {bytes} bytes: {count} now"),
             Self::Compaction => format!("compaction deletes tombstones and all but the last record of each key, among {count}"),
-            Self::Untiering => format!("this deletes the records that are only in the bucket: {count}"),
+            Self::Untiering => format!(
+                "this deletes the records that are only in the bucket: {count}; to keep them and only stop uploads, set remote.log.copy.disable=true instead"
+            ),
             Self::UncleanElection => format!("a replica that is not in sync may become the leader, and lose {count}"),
         }
     }
@@ -184,6 +196,9 @@ impl Risk {
         if let Self::Age { ms } = self {
             let oldest = Position::Time(Timestamp(time::now().0.saturating_sub(ms).max(0)));
             kept_from = offsets::resolve(admin, &bounds, None, oldest).await?;
+        }
+        if self == Self::Untiering {
+            kept_from.extend(local_starts(admin, topic).await?);
         }
         // Brokers report only the local size of a tiered partition.
         if let Self::Size { bytes } = self
@@ -197,6 +212,21 @@ impl Risk {
         }
         Ok(offsets::distance(&bounds.0, &kept_from))
     }
+}
+
+/// From where every replica has the records of a tiered partition, since any of them may become the leader. It omits a partition if one does not say.
+async fn local_starts(admin: &mut Admin, topic: &str) -> Result<offsets::Offsets, String> {
+    let (metadata, mut dirs) = (admin.metadata(Some(&[topic.to_owned()])).await?, LogDirs::default());
+    for broker in &metadata.brokers {
+        drop(briefly(dirs.add(admin, &metadata, broker)).await);
+    }
+    let starts = metadata.topics.iter().flat_map(|topic| &topic.partitions).filter_map(|partition| {
+        let part = TopicPartition::new(topic, partition.partition_index.0);
+        let starts = partition.replica_nodes.iter().map(|id| Some(dirs.tiers.get(&(part.clone(), *id))?.local_start));
+        let highest = starts.collect::<Option<Vec<_>>>()?.into_iter().max()?;
+        Some((part, highest))
+    });
+    Ok(starts.collect())
 }
 
 /// Its debug format is the one for people, as in `1h 30m`.

@@ -14,6 +14,11 @@ pub(super) struct Confirm {
 }
 
 impl Confirm {
+    /// Whether the command would go on with neither a question nor `--yes`.
+    pub(super) fn is_unattended(self) -> bool {
+        !(self.dry_run || self.yes || (io::stdin().is_terminal() && io::stderr().is_terminal()))
+    }
+
     /// Prints the `losses`, and returns whether to go on. A dry run does not. Fails if the user declines.
     pub(super) fn approve(self, losses: &[String]) -> Result<bool, String> {
         if self.dry_run {
@@ -22,7 +27,7 @@ impl Confirm {
             return Ok(false);
         }
         losses.iter().for_each(|loss| eprintln!("{loss}"));
-        if losses.is_empty() || self.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        if losses.is_empty() || self.yes || self.is_unattended() {
             return Ok(true);
         }
         eprint!("Continue? [y/N] ");
