@@ -4,6 +4,7 @@ mod brokers;
 mod bucket;
 mod elections;
 mod features;
+mod lost;
 mod moves;
 mod plan;
 mod racks;
@@ -40,6 +41,7 @@ Examples:
   klamm cluster decommission 4 5
   klamm cluster moves --cancel
   klamm cluster elect                                   return leaderships to the preferred replicas
+  klamm cluster elect --from-bucket events              if all replicas of a tiered partition are lost
   klamm cluster features --set kraft.version=1
   klamm cluster remove-voter 3
   klamm cluster add-voter server.properties             on the new voter")]

@@ -1,5 +1,6 @@
 //! Leader elections on request.
 
+use super::lost;
 use crate::cli::ask::{accept, refusal};
 use crate::cli::confirm::Confirm;
 use crate::cli::offsets;
@@ -25,6 +26,9 @@ pub(super) struct Elect {
     /// Give partitions without a leader to a live replica outside the ISR. This loses the records that it lacks
     #[arg(long, requires = "places")]
     unclean: bool,
+    /// Move tiered partitions whose replicas are all offline to live brokers, and continue them from the bucket. This loses the records that were not uploaded
+    #[arg(long, requires = "places", conflicts_with = "unclean")]
+    from_bucket: bool,
     #[command(flatten)]
     confirm: Confirm,
 }
@@ -32,6 +36,9 @@ pub(super) struct Elect {
 impl Elect {
     pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
         let mut parts = offsets::partitions_of_all(admin, &self.places).await?;
+        if self.from_bucket {
+            return lost::continue_from_bucket(admin, &parts, self.confirm).await;
+        }
         let metadata = admin.metadata(None).await?;
         let all = super::state::partitions(&metadata).map(|(topic, it)| (TopicPartition::new(topic, it.partition_index.0), it));
         if self.places.is_empty() {
@@ -41,7 +48,9 @@ impl Elect {
         for (part, partition) in all.filter(|(part, _)| parts.contains(part)) {
             let is_online = |id: &BrokerId| metadata.brokers.iter().any(|broker| broker.node_id == *id);
             let (online, offline): (Vec<_>, Vec<_>) = partition.replica_nodes.iter().copied().partition(is_online);
-            if self.unclean && partition.leader_id.0 < 0 {
+            if self.unclean && online.is_empty() {
+                losses.push(format!("{part}: none of the brokers {} is online, so this elects one only if it returns now", ids(&offline)));
+            } else if self.unclean && partition.leader_id.0 < 0 {
                 let (online, offline) = (ids(&online), ids(&offline));
                 losses.push(format!("{part}: this elects one of the brokers {online}, and deletes the records that only {offline} have"));
             } else if self.unclean {
@@ -57,12 +66,14 @@ impl Elect {
                 losses.len()
             ));
         }
+        let advice = if self.unclean { lost::advice(admin, &metadata, |part| parts.contains(part)).await } else { None };
         if !self.confirm.approve(&losses)? {
+            advice.iter().for_each(|advice| eprintln!("{advice}"));
             return Ok(());
         }
         let (elected, refused) = elect(admin, parts.iter().collect(), self.unclean).await?;
         outln!("elected {elected} leader(s); {} partition(s) needed no election", parts.len() - elected - refused.len());
-        if refused.is_empty() { Ok(()) } else { Err(refused.join("\n")) }
+        if refused.is_empty() { Ok(()) } else { Err(Vec::from_iter(refused.into_iter().chain(advice)).join("\n")) }
     }
 }
 

@@ -4,7 +4,7 @@ use super::plan::{Plan, Racks};
 use super::racks::{self, Placement, Review};
 use super::state::{from_controller, partitions, quorum};
 use super::throttle::{self, Copies, Throttle};
-use super::{elections, moves};
+use super::{elections, lost, moves};
 use crate::cli::ask::{accept, address};
 use crate::cli::configs::{self, BROKER};
 use crate::cli::confirm::Confirm;
@@ -41,12 +41,12 @@ pub(super) struct Options {
 
 /// The cluster as it will be when its current reassignments are complete.
 #[derive(Debug)]
-struct Layout {
-    metadata: MetadataResponse,
+pub(super) struct Layout {
+    pub(super) metadata: MetadataResponse,
     /// In the order in which they should move: each topic gives up the same share.
-    partitions: Vec<(TopicPartition, Vec<BrokerId>)>,
-    moving: Copies,
-    dirs: LogDirs,
+    pub(super) partitions: Vec<(TopicPartition, Vec<BrokerId>)>,
+    pub(super) moving: Copies,
+    pub(super) dirs: LogDirs,
 }
 
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl Options {
         may_lower: bool,
     ) -> Result<(), String> {
         let layout = Layout::read(admin, Some(topics).filter(|topics| !topics.is_empty())).await?;
-        let racks = layout.racks(&BTreeSet::new())?;
+        let racks = layout.racks(admin, &BTreeSet::new()).await?;
         let internal: Vec<&str> = layout.metadata.topics.iter().filter(|it| it.is_internal).filter_map(|it| it.name.as_deref()).collect();
         let wanted = |topic: &str, current: usize| {
             let least = if internal.contains(&topic) { INTERNAL_REPLICAS.min(racks.len()) } else { 0 };
@@ -102,7 +102,7 @@ impl Options {
         if let Some(id) = brokers.iter().find(|id| !is_known(id)) {
             return Err(format!("broker {id} is not registered; `klamm cluster describe` lists the brokers"));
         }
-        let racks = layout.racks(&brokers)?;
+        let racks = layout.racks(admin, &brokers).await?;
         let moves = layout.moves(layout.plan(&racks, |_, current| current)?);
         if !self.approve(admin, &layout, &racks, &moves).await? {
             for broker in brokers.iter().filter(|id| layout.metadata.brokers.iter().all(|it| it.node_id != **id)) {
@@ -199,7 +199,7 @@ impl Move {
 }
 
 impl Layout {
-    async fn read(admin: &mut Admin, topics: Option<&[String]>) -> Result<Self, String> {
+    pub(super) async fn read(admin: &mut Admin, topics: Option<&[String]>) -> Result<Self, String> {
         let mut targets = from_controller(moves::ongoing(admin)).await?;
         // The controller answered that, and a broker's metadata is a moment behind it.
         tokio::time::sleep(moves::POLL_INTERVAL).await;
@@ -229,7 +229,7 @@ impl Layout {
     }
 
     /// The brokers that remain. A move cannot complete without all of them, nor without a leader to copy from.
-    fn racks(&self, leaving: &BTreeSet<BrokerId>) -> Result<Racks, String> {
+    async fn racks(&self, admin: &mut Admin, leaving: &BTreeSet<BrokerId>) -> Result<Racks, String> {
         let remain = self.metadata.brokers.iter().filter(|it| !leaving.contains(&it.node_id) && !self.dirs.cordoned.contains(&it.node_id));
         let racks: Racks = remain.map(|it| (it.node_id, it.rack.clone())).collect();
         let holders = self.partitions.iter().flat_map(|(_, replicas)| replicas);
@@ -244,7 +244,9 @@ impl Layout {
             return Err(format!("broker {id} {problem}, or run `klamm cluster decommission {}`", all.join(" ")));
         }
         if let Some((topic, it)) = partitions(&self.metadata).find(|(_, it)| it.leader_id.0 < 0) {
-            return Err(format!("{topic}-{} has no leader; start one of the brokers {}", it.partition_index, ids(&it.replica_nodes)));
+            let advice = lost::advice(admin, &self.metadata, |_| true).await.map(|advice| format!("\n{advice}")).unwrap_or_default();
+            let (index, replicas) = (it.partition_index, ids(&it.replica_nodes));
+            return Err(format!("{topic}-{index} has no leader; start one of the brokers {replicas}{advice}"));
         }
         Ok(racks)
     }
