@@ -1,5 +1,7 @@
 //! Tiered storage in a real process, with a folder as its bucket. `.ci/checks/tiered.py` has a real S3 server.
 
+mod commands;
+mod lost_replicas;
 mod mishaps;
 mod ownership;
 mod read_ahead;
