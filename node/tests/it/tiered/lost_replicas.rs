@@ -6,7 +6,7 @@ use crate::process::{Process, Site};
 use crate::security::klamm;
 use rustix::process::Signal;
 use serde_json::json;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Node 1 is the only controller.
 fn start(id: usize, controller_port: u16, bucket: &Site) -> (Site, Process) {
@@ -27,11 +27,11 @@ fn start(id: usize, controller_port: u16, bucket: &Site) -> (Site, Process) {
 
 #[track_caller]
 fn until(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out");
+    let holds = (0..1_200).any(|_| {
         std::thread::sleep(Duration::from_millis(50));
-    }
+        condition()
+    });
+    assert!(holds, "timed out");
 }
 
 #[test]
