@@ -130,8 +130,8 @@ impl Quorum {
             Election { voted: Some(voted), .. } => voted == candidate,
             Election { leader: Some(_), .. } => false,
             Election { leader: None, voted: None, .. } if !up_to_date => false,
-            Election { leader: None, voted: None, epoch } => {
-                self.save(Election { epoch, leader: None, voted: Some(candidate) });
+            Election { leader: None, voted: None, epoch, .. } => {
+                self.save(Election { epoch, leader: None, voted: Some(candidate), ..self.election });
                 // It may take as long as an election takes until the winner tells.
                 let until = now.after(self.election_timeout());
                 self.turn_into(Role::Unattached(Unattached { until, lost: 0 }))

@@ -14,6 +14,8 @@ pub struct Election {
     pub leader: Option<BrokerId>,
     /// Whom this node voted for in that epoch.
     pub voted: Option<Replica>,
+    /// The node has started with an empty log, and has not caught up with a leader since. Kafka ignores this field.
+    pub is_catching_up: bool,
 }
 
 /// Bytes that are no `quorum-state`.
@@ -29,10 +31,11 @@ impl Election {
     pub fn encode(&self) -> String {
         let id = |id: Option<BrokerId>| id.map_or(-1, |id| id.0);
         let (voted, directory) = (self.voted.map(|(id, _)| id), self.voted.map_or(Uuid::ZERO, |(_, directory)| directory));
+        let flag = if self.is_catching_up { "\"klammCatchingUp\":true," } else { "" };
         let mut text = String::new();
         write!(
             text,
-            "{{\"leaderId\":{},\"leaderEpoch\":{},\"votedId\":{},\"votedDirectoryId\":\"{directory}\",\"data_version\":1}}",
+            "{{\"leaderId\":{},\"leaderEpoch\":{},\"votedId\":{},\"votedDirectoryId\":\"{directory}\",{flag}\"data_version\":1}}",
             id(self.leader),
             self.epoch,
             id(voted)
@@ -58,6 +61,7 @@ impl Election {
         }
         let directory = fields.get("votedDirectoryId").map_or(Some(Uuid::ZERO), |value| Uuid::parse(value.as_str()?));
         let directory = directory.ok_or_else(|| BadElection { why: "votedDirectoryId is not an id".into() })?;
-        Ok(Self { epoch: LeaderEpoch(epoch), leader: id("leaderId")?, voted: id("votedId")?.map(|id| (id, directory)) })
+        let is_catching_up = fields.get("klammCatchingUp") == Some(&Value::Bool(true));
+        Ok(Self { epoch: LeaderEpoch(epoch), leader: id("leaderId")?, voted: id("votedId")?.map(|id| (id, directory)), is_catching_up })
     }
 }

@@ -225,7 +225,7 @@ impl Quorum {
 
     pub(super) fn take_up(&mut self, now: Instant, epoch: LeaderEpoch, leader: Option<BrokerId>, known: Option<Known>) {
         let until = self.role.until();
-        self.save(Election { epoch, leader, voted: None });
+        self.save(Election { epoch, leader, voted: None, ..self.election });
         if leader == Some(self.config.me) {
             // The others know that this node led an epoch that it has forgotten. It does not lead it again.
             probe!("a leader was told of its own forgotten epoch");

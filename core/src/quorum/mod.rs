@@ -112,7 +112,7 @@ impl Quorum {
             voters: SortedMap::from([(Offset::UNKNOWN, voters)]),
             tail,
             floor: Default::default(),
-            trusts: trust::Trusts::default(),
+            trusts: trust::Trusts::new(election),
             committed: Offset::ZERO,
             rng,
             stopping: false,
@@ -133,7 +133,7 @@ impl Quorum {
     fn start(&mut self, now: Instant, until: Instant) {
         if self.tail.epoch > self.election.epoch {
             // The file was lost or is older than the log: whoever wrote that epoch's records was elected in it.
-            self.save(Election { epoch: self.tail.epoch, leader: None, voted: None });
+            self.save(Election { epoch: self.tail.epoch, leader: None, voted: None, ..self.election });
         }
         let Some(leader) = self.election.leader else { return };
         if leader == self.config.me {
@@ -232,7 +232,7 @@ impl Quorum {
 
     /// Panics if something that must hold does not.
     pub fn check(&self) {
-        let Election { epoch, leader, voted } = self.election;
+        let Election { epoch, leader, voted, .. } = self.election;
         assert!(self.tail.durable <= self.tail.end, "durable end {} passed the end {}", self.tail.durable, self.tail.end);
         assert!(self.tail.epoch <= epoch, "the log is at epoch {}, the quorum at {epoch}", self.tail.epoch);
         assert!(self.saved <= self.last_save, "save {} is durable, but the last was {}", self.saved, self.last_save);
@@ -277,6 +277,7 @@ impl Quorum {
 
     fn save(&mut self, election: Election) {
         assert!(election.epoch >= self.election.epoch, "epoch {} after {}", election.epoch, self.election.epoch);
+        let election = Election { is_catching_up: self.trusts.own() == trust::Trust::Empty, ..election };
         if election == self.election {
             return;
         }

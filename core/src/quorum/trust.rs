@@ -3,8 +3,8 @@
 //! Raft assumes that a voter keeps all that it has acknowledged. One that starts on an empty disk or an old copy has not, and cannot know it. So
 //! a candidate asks for more than a majority of pre-votes until a voter has been in contact with a leader.
 
-use super::Quorum;
 use super::role::Role;
+use super::{Election, Quorum};
 use crate::collections::SortedMap;
 use crate::id::{BrokerId, Offset};
 use crate::time::Instant;
@@ -24,7 +24,7 @@ pub(super) enum Trust {
     Current = 0,
     /// The process has only what it found on its disk.
     Restarted = 1,
-    /// The process started with an empty log, and has not caught up.
+    /// The node started with an empty log, and has not caught up. A part of the log is no more proof, so this outlasts a restart.
     Empty = 2,
     /// The node has another directory than the voter had. It has no vote, and no records that count.
     Replaced = 3,
@@ -57,6 +57,10 @@ pub(super) struct Trusts {
 }
 
 impl Trusts {
+    pub(super) fn new(election: Election) -> Self {
+        Self { own: if election.is_catching_up { Trust::Empty } else { Trust::Current }, ..Self::default() }
+    }
+
     pub(super) fn own(&self) -> Trust {
         self.own
     }
@@ -73,7 +77,7 @@ impl Trusts {
 impl Quorum {
     /// The log comes from a disk, which may be new or an old copy. Call this after `set_floor`.
     pub(crate) fn distrust_log(&mut self) {
-        if self.tail.end.max(self.floor.1) > Offset::ZERO {
+        if self.tail.end.max(self.floor.1) > Offset::ZERO && !self.election.is_catching_up {
             self.trusts.own = Trust::Restarted;
         } else if !mutant!(EmptyVotersElect) {
             self.trusts.own = Trust::Empty;
@@ -83,6 +87,7 @@ impl Quorum {
     /// This node has all that a leader has committed.
     pub(crate) fn trust_log(&mut self) {
         self.trusts.own = Trust::Current;
+        self.save(self.election);
     }
 
     /// Whether the pre-votes of `granting` allow this node to start an election.

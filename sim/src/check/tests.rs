@@ -494,7 +494,10 @@ fn metadata_is_the_same_everywhere_and_no_broker_epoch_goes_back() {
 fn a_voter_votes_once_in_an_epoch_and_never_goes_back() {
     let mut oracle = oracle();
     let mut votes = |epoch, id| {
-        oracle.see_election(1, Election { epoch: LeaderEpoch(epoch), leader: None, voted: Some((BrokerId(id), DISK)) });
+        oracle.see_election(
+            1,
+            Election { epoch: LeaderEpoch(epoch), leader: None, voted: Some((BrokerId(id), DISK)), is_catching_up: false },
+        );
         found(&mut oracle)
     };
     votes(2, 1).unwrap();

@@ -455,3 +455,20 @@ fn a_voter_that_was_cut_off_looks_for_its_leader_before_it_asks_voters_without_p
     solo.wait(ms(900));
     assert_eq!((solo.q.role(), solo.q.epoch()), (State::Prospective, LeaderEpoch(1)));
 }
+
+#[test]
+fn a_wiped_voter_counts_as_empty_until_it_has_caught_up_also_after_a_restart() {
+    use crate::quorum::{Election, trust::Trust};
+    let mut wiped = Solo::fresh(&[1, 2, 3]);
+    wiped.q.distrust_log();
+    wiped.q.save(election(4, Some(2), None));
+    wiped.drain();
+    let stored = Election::decode(&wiped.unsaved.last().unwrap().1.encode()).unwrap();
+
+    let mut restarted = Solo::start(1, &[1, 2, 3], stored, tail(1, 10));
+    restarted.q.distrust_log();
+    assert_eq!(restarted.q.trusts.own(), Trust::Empty);
+    restarted.q.trust_log();
+    restarted.drain();
+    assert_eq!(restarted.unsaved.last().unwrap().1, election(4, Some(2), None));
+}

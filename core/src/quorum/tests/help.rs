@@ -38,7 +38,7 @@ pub(super) fn tail(epoch: i32, end: i64) -> Tail {
 }
 
 pub(super) fn election(epoch: i32, leader: Option<i32>, voted: Option<i32>) -> Election {
-    Election { epoch: LeaderEpoch(epoch), leader: leader.map(BrokerId), voted: voted.map(replica) }
+    Election { epoch: LeaderEpoch(epoch), leader: leader.map(BrokerId), voted: voted.map(replica), is_catching_up: false }
 }
 
 pub(super) const TOKEN: Token = Token { conn: ConnId(1), seq: 0 };

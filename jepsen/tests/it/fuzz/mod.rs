@@ -226,7 +226,8 @@ fn owner() -> store::Identity {
 
 #[test]
 fn checkpoints() {
-    let election = Election { epoch: LeaderEpoch(3), leader: Some(BrokerId(1)), voted: Some((BrokerId(1), TOPIC)) }.encode();
+    let election =
+        Election { epoch: LeaderEpoch(3), leader: Some(BrokerId(1)), voted: Some((BrokerId(1), TOPIC)), is_catching_up: true }.encode();
     let meta = MetaProperties { owner: owner(), directory: TOPIC }.encode();
     fuzz("checkpoints", 20_000, texts(&["0\n2\na-b 0 7\nt 12 99\n", "0\n2\n1 0\n4 17\n", &election, &meta]), |input| {
         let text = String::from_utf8_lossy(input);

@@ -118,7 +118,8 @@ impl ReplicaManager {
         let is_match = |segment: &&RemoteSegment| segment.max_timestamp >= time;
         let found = remote.manifest.segments_from(from).take_while(|segment| segment.base < log.start()).find(is_match);
         // The match may have been among lost records.
-        if let Some(gap) = remote.manifest.gaps(found.map_or(log.start(), |segment| segment.base)).find(|gap| gap.end > from) {
+        let gap = remote.manifest.gaps(found.map_or(log.start(), |segment| segment.base)).find(|gap| gap.end > from);
+        if let Some(gap) = gap {
             if self.may_have_expired(id, gap.start) {
                 return Next::Wait;
             }
