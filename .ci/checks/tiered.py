@@ -43,6 +43,7 @@ def settings(store: Store, disk: int) -> Settings:
     return store.settings(PREFIX) | {
         "log.journal.bytes": disk // 16,
         "log.segment.delete.delay.ms": 0,
+        "follower.fetch.last.tiered.offset.enable": "true",
         "remote.log.segment.bytes": segment_bytes(disk),
         "remote.log.upload.interval.ms": 1000,
         "remote.log.manager.task.interval.ms": 500,

@@ -8,6 +8,7 @@ use super::{Key, Kind, Properties, Valid, broker, connections, security};
 
 /// What else than the defaults of topics is read anew each time. The throttles are no properties of a file in Kafka; here they may be.
 const OTHERS: &[&str] = &[
+    "follower.fetch.last.tiered.offset.enable",
     "follower.replication.throttled.rate",
     "internal.topic.protection.enable",
     "leader.replication.throttled.rate",
@@ -36,7 +37,6 @@ const OTHERS: &[&str] = &[
 const WITHOUT_EFFECT: &[&str] = &[
     "background.threads",
     "cordoned.log.dirs",
-    "follower.fetch.last.tiered.offset.enable",
     "group.consumer.assignment.interval.ms",
     "group.coordinator.cached.buffer.max.bytes",
     "group.share.assignment.interval.ms",

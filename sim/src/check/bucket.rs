@@ -122,7 +122,7 @@ impl Oracle {
             // Nobody else frees space, and a rebuilt manifest may bring back the deleted records of its first segment.
             let expires = plan.trim.is_some_and(|trim| matches!(trim.retention, Some(Retention::Ms(_))));
             let mut objects = Objects::default();
-            objects.damages_manifest_at = knobs.damaged_at.filter(|_| plan.nodes > 1 && plan.trim.is_none());
+            objects.damages_manifest_at = knobs.damaged_at.filter(|_| !knobs.damages_segment() && plan.trim.is_none());
             Bucket::new(plan.seed, TieringKnobs { full_at: knobs.full_at.filter(|_| expires), ..knobs }, objects)
         };
         let tiers = |knobs: TieringKnobs| Tiers {
@@ -134,8 +134,7 @@ impl Oracle {
             partitions: SortedMap::new(),
             deletions: SortedMap::new(),
             copy: (knobs.lost_at, None),
-            // With more nodes, a new replica may skip the uploaded records, and then lead.
-            damaged_at: knobs.damaged_at.filter(|_| plan.nodes == 1),
+            damaged_at: knobs.damaged_at.filter(|_| knobs.damages_segment()),
         };
         self.tiers = plan.tiering.map(tiers).map(Box::new);
     }
@@ -270,6 +269,11 @@ impl Oracle {
             let expected = next.replace(segment.end).unwrap_or(manifest.start().min(segment.base));
             if segment.base < expected || (segment.base > expected && !may_lose && !self.is_expired(tiers, id, expected..segment.base)) {
                 return Err(format!("a segment begins at offset {}, but the records before it end at {expected}", segment.base));
+            }
+            // The swap has ended before a listing could reveal it.
+            if objects.is_misplaced(&dir.segment(segment.name)) && folder.verified.insert(segment.name) {
+                folder.damaged.get_or_insert(*segment);
+                tiers.copy.0 = None;
             }
             for batch in if folder.verified.insert(segment.name) { batches_of(objects, dir, segment)? } else { Vec::new() } {
                 let (base, held) = (batch.header().base_offset, Held::of(&batch));

@@ -32,6 +32,8 @@ pub(crate) struct Objects {
     /// The next manifest that is read after this time is damaged first.
     pub(crate) damages_manifest_at: Option<u64>,
     pub(crate) is_full: bool,
+    /// The segments that were written to the wrong bucket.
+    misplaced: SortedSet<String>,
     /// The writes of manifests that have failed, by folder.
     refusals: SortedMap<String, u32>,
 }
@@ -52,6 +54,10 @@ impl Objects {
     /// A copy that is not full, and suffers no further damage.
     pub(crate) fn without_faults(&self) -> Self {
         Self { by_key: self.by_key.clone(), ..Self::default() }
+    }
+
+    pub(crate) fn is_misplaced(&self, key: &str) -> bool {
+        self.misplaced.contains(key) && self.get(key).is_none()
     }
 
     pub(crate) fn has_damaged(&self, dir: &str) -> bool {
@@ -101,7 +107,7 @@ impl Objects {
     }
 
     fn put(&mut self, key: String, content: Bytes) {
-        self.original.take_if(|(damaged, _)| *damaged == key);
+        self.original.iter_mut().filter(|(damaged, _)| *damaged == key).for_each(|(_, original)| *original = content.clone());
         let before = self.by_key.insert(key.clone(), content.clone());
         if before.as_ref() != Some(&content) {
             self.changes.push((key, if before.is_some() { Change::Replaced } else { Change::Created }));
@@ -197,6 +203,11 @@ impl State {
                 && let Some(choice) = self.objects.damages_manifest_at.take_if(|from| *from <= at)
             {
                 self.objects.damage(key, choice);
+            }
+            if let RemoteOp::Put { key, .. } = &op
+                && reaches_wrong
+            {
+                self.objects.misplaced.insert(key.clone());
             }
             let outcome = self.wrong.as_mut().filter(|_| reaches_wrong).unwrap_or(&mut self.objects).perform(op);
             self.outcomes.extend(is_awaited.then_some((number, outcome)));

@@ -56,16 +56,18 @@ fn roll(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId) {
 /// Has the next manifest drop what has expired. The log must continue the manifest.
 pub(super) fn expire(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &Writer) {
     let Some((partition, manifest)) = replicas.get(id).zip(replicas.manifest(id)) else { return };
-    let Some(leader) = partition.leader().filter(|_| partition.config.cleanup.delete) else { return };
+    let (Some(leader), config) = (partition.leader(), &partition.config) else { return };
     let failed = if mutant!(FailedUploadsCount) { writer.failed_bytes } else { 0 };
-    let start = retained_from(leader, manifest, &partition.config, cx.time(), failed);
-    if start > replicas.wanted_start(id).unwrap_or(manifest.start()) {
+    let (name, before, start) =
+        (leader.log.name().to_owned(), manifest.start(), retained_from(leader, manifest, config, cx.time(), failed));
+    // A restart can make the segment that `enforce_locally` has kept seem younger.
+    let first = leader.log.segments().all().first().filter(|segment| segment.bytes > 0).map(|segment| segment.max_timestamp);
+    let is_expiring = first.zip(config.retention_ms).is_some_and(|(newest, keep)| cx.wall().0.saturating_sub(newest.0) > keep);
+    let deletes = config.cleanup.delete;
+    replicas.set_gaps_lost(id, !(deletes && is_expiring));
+    if deletes && start > replicas.wanted_start(id).unwrap_or(before) {
         probe!("retention moves the start of a tiered log");
-        cx.info(format!(
-            "{}: deleting the records from offset {} to {start} in both tiers: retention exceeded",
-            leader.log.name(),
-            manifest.start()
-        ));
+        cx.info(format!("{name}: deleting the records from offset {before} to {start} in both tiers: retention exceeded"));
         replicas.delete_records(cx, id, start);
     }
 }

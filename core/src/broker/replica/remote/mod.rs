@@ -40,6 +40,8 @@ struct RemoteLog {
     manifest: Manifest,
     /// The leader epoch in which the local log was found, or made, to continue the manifest.
     verified_in: Option<LeaderEpoch>,
+    /// Retention has looked at the partition, and is not about to delete its first local segment.
+    are_gaps_lost: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -54,6 +56,8 @@ pub(super) struct RemoteLogs {
     searches: search::Searches,
     upload_quota: Quota,
     recheck_at: Option<Instant>,
+    /// `follower.fetch.last.tiered.offset.enable`
+    skips_uploaded: bool,
 }
 
 impl RemoteLogs {
@@ -67,6 +71,7 @@ impl RemoteLogs {
             searches: search::Searches::default(),
             upload_quota: Quota::default(),
             recheck_at: None,
+            skips_uploaded: false,
         }
     }
 
@@ -120,6 +125,7 @@ impl ReplicaManager {
         if has_new_defaults {
             image.tiered_topics().for_each(|(name, _)| configure(&mut remote.topics, name));
             remote.upload_quota.set(cx.property(image, "remote.log.manager.copy.max.bytes.per.second"));
+            remote.skips_uploaded = cx.property(image, "follower.fetch.last.tiered.offset.enable");
             remote.cache.set_rate(cx.property(image, "remote.log.manager.fetch.max.bytes.per.second"));
         }
     }
@@ -173,10 +179,10 @@ impl ReplicaManager {
         self.manifest(id).map(|manifest| manifest.start_with(log.start()).min(log.start()))
     }
 
-    /// Where an empty follower starts: it skips what is uploaded (KIP-1023), unless the topic keeps all records locally.
+    /// Where an empty follower starts. If it skips what is uploaded (KIP-1023) and then leads, the other replicas delete those records unchecked.
     pub(crate) fn replication_start(&self, id: PartitionId, log: &Log, high: Offset) -> Offset {
-        let manifest =
-            self.manifest(id).filter(|it| it.rebuilt().is_none() && self.tiered_topic(id).is_some_and(|topic| !topic.keeps_all_locally));
+        let may_skip = self.remote.skips_uploaded && self.tiered_topic(id).is_some_and(|topic| !topic.keeps_all_locally);
+        let manifest = self.manifest(id).filter(|manifest| may_skip && manifest.rebuilt().is_none());
         manifest.map_or(log.start(), |manifest| manifest.end().min(high).max(log.start()))
     }
 
@@ -200,7 +206,7 @@ impl ReplicaManager {
     pub(crate) fn set_manifest(&mut self, cx: &mut Context, id: PartitionId, dir: PartitionDir, manifest: Manifest) {
         let verified_in = self.remote_log(id).and_then(|log| log.verified_in);
         self.remote.cache.forget(id);
-        self.remote.logs.insert(id, RemoteLog { dir, manifest, verified_in });
+        self.remote.logs.insert(id, RemoteLog { dir, manifest, verified_in, are_gaps_lost: false });
         self.events.push_back(ReplicaEvent::LowWatermarksChanged);
         self.wake_remote_readers(cx, id);
     }
@@ -231,9 +237,13 @@ impl ReplicaManager {
         self.manifest(id)?.segments_from(offset).next().filter(|segment| segment.base <= offset)
     }
 
+    pub(crate) fn set_gaps_lost(&mut self, id: PartitionId, are_lost: bool) {
+        self.remote.logs.get_mut(&id).into_iter().for_each(|log| log.are_gaps_lost = are_lost);
+    }
+
     /// Retention deletes local records during an outage, and the next manifest then starts after them.
     fn may_have_expired(&self, id: PartitionId, offset: Offset) -> bool {
-        self.remote_log(id).is_some_and(|log| log.verified_in.is_none()) || self.wanted_start(id).is_some_and(|start| offset < start)
+        self.remote_log(id).is_some_and(|log| !log.are_gaps_lost) || self.wanted_start(id).is_some_and(|start| offset < start)
     }
 
     /// `offset` is below the start of a leader's `log`.
