@@ -178,7 +178,9 @@ impl Oracle {
         let mut folders = self.tiers.iter().flat_map(|tiers| tiers.folders.iter());
         let is_live = |remote: RemoteTopicId| view.image().remote_id(&partition.topic) == Some(remote);
         let damaged = folders.find_map(|((remote, _), folder)| {
-            let is_lost = |segment: &RemoteSegment| start > segment.base.max(folder.manifest.start());
+            let from = |segment: &RemoteSegment| segment.base.max(folder.manifest.start());
+            let has_expired = |it: &RemoteSegment| self.tiers.iter().any(|tiers| self.is_expired(tiers, folder.id, from(it)..start));
+            let is_lost = |segment: &RemoteSegment| start > from(segment) && !has_expired(segment);
             folder.damaged.filter(|segment| folder.id == partition.id && is_live(*remote) && is_lost(segment))
         });
         if let Some(segment) = damaged {
@@ -199,7 +201,11 @@ impl Oracle {
             // The operator raises the quota if no segment will expire.
             let will_expire = |((remote, _), folder): (&(RemoteTopicId, _), &Folder)| {
                 let is_live = self.newest.1.tiered_topics().any(|(_, id)| id == *remote);
-                is_live && !folder.manifest.segments().is_empty() && !self.may_lose(&self.newest.1, folder.id)
+                let retention = tiers.partitions.get(&folder.id).and_then(|it| it.config.as_ref()?.retention_ms);
+                is_live
+                    && retention.is_some_and(|ms| ms < 60_000)
+                    && !folder.manifest.segments().is_empty()
+                    && !self.may_lose(&self.newest.1, folder.id)
             };
             objects.is_full = objects.is_full && tiers.folders.iter().any(will_expire);
             if tiers.copy.0.take_if(|at| *at <= now).is_some() {

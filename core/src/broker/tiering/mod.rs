@@ -27,7 +27,7 @@ use crate::id::Ticket;
 use crate::partition::PartitionId;
 use crate::remote::layout::PartitionDir;
 use crate::remote::{RemoteOutcome, RemoteSegment, Uploaded};
-use owner::{BucketOwner, is_first_broker};
+use owner::BucketOwner;
 use publisher::Publisher;
 use purge::Purger;
 use rand::RngExt as _;
@@ -190,7 +190,7 @@ impl Tiering {
         if cx.phase() == Phase::Running && may_write {
             self.start_checks(cx, replicas);
             self.start_uploads(cx, replicas);
-            if let Some(at) = self.publisher.run(cx, &self.config, metadata, replicas, groups) {
+            if let Some(at) = self.publisher.run(cx, &self.config, metadata, replicas, groups, &self.owner) {
                 self.timers.set_at(at, Timer::Resume);
             }
             let mut uploaded = |cx: &Context| {
@@ -287,6 +287,7 @@ impl Tiering {
 
     fn run_task(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
         self.timers.set(cx, self.config.task_interval, Timer::Task);
+        replicas.find_lost_segments(cx, |cx, time| self.owner.was_own_during(cx, time));
         self.update_alert(cx, replicas);
         let is_failing = self.owner.is_failing(cx);
         for (id, writer) in self.writers.iter().filter(|(_, writer)| is_failing || writer.failures >= FAILURES_SHOWN) {
@@ -309,19 +310,20 @@ impl Tiering {
     }
 
     fn may_purge(&self, cx: &Context, image: &Image) -> bool {
-        self.owner.may_write(cx) && self.publisher.allows_purge() && is_first_broker(cx, image)
+        self.owner.may_write(cx) && self.publisher.allows_purge() && self.owner.is_in_charge(cx, image)
     }
 
     fn update_alert(&self, cx: &mut Context, replicas: &ReplicaManager) {
         let describe = |(id, writer): (&PartitionId, &Writer)| {
             let start = replicas.manifest(*id).map(|manifest| manifest.start());
-            let Some(gap) = writer.gap.clone().filter(|gap| start.is_some_and(|start| start < gap.end)) else {
+            let mut gaps = writer.gap.clone().into_iter().chain(replicas.lost_offsets(*id));
+            let Some(gap) = gaps.find(|gap| start.is_some_and(|start| start < gap.end)) else {
                 return (writer.failures >= FAILURES_SHOWN && !self.owner.is_failing(cx))
                     .then(|| writer.error.clone())
                     .filter(|it| !it.is_empty());
             };
             Some(format!(
-                "{}: offsets {} to {} are neither local nor in the bucket. To accept that, and delete all records before them, run `klamm topic trim`",
+                "{}: offsets {} to {} are neither local nor intact in the bucket. To accept that, and delete all records before them, run `klamm topic trim`",
                 replicas.get(*id)?.folder(),
                 gap.start,
                 gap.end

@@ -11,6 +11,7 @@ use crate::probe;
 use crate::remote::generation::{Generation, Generations, Ownership};
 use crate::remote::{RemoteOp, RemoteOutcome};
 use crate::time::Instant;
+use std::ops::Range;
 use std::time::Duration;
 
 /// A listing permits writes for this many intervals. A process that may be a copy of a running cluster waits as long, during which the original
@@ -38,6 +39,7 @@ pub(super) struct BucketOwner {
     retry: Duration,
     owner: Option<Owner>,
     record: Generations,
+    record_at: Instant,
     /// The number of the next generation when this broker began to serve.
     first_number: u64,
     /// What the last listing showed, and when it ended.
@@ -52,11 +54,6 @@ pub(super) struct BucketOwner {
     next_at: Instant,
 }
 
-/// Whether this is the broker that writes what the cluster has only once. Two brokers may believe so for a moment.
-pub(super) fn is_first_broker(cx: &Context, image: &Image) -> bool {
-    image.brokers().keys().find(|id| image.is_active(**id)) == Some(&cx.me())
-}
-
 impl BucketOwner {
     pub(super) fn new(config: &RemoteConfig) -> Self {
         let interval = config.task_interval.clamp(Duration::from_secs(1), Duration::from_secs(10));
@@ -65,6 +62,7 @@ impl BucketOwner {
             retry: config.backoff.saturating_mul(2).min(interval),
             owner: None,
             record: Generations::default(),
+            record_at: Instant::default(),
             first_number: 0,
             found: None,
             own_since: None,
@@ -91,7 +89,7 @@ impl BucketOwner {
         }
         // An operator has taken the bucket over, or a trusted broker of this cluster has written a generation.
         self.is_trusted |= record.next.number > self.first_number;
-        (self.owner, self.record) = (owner, record);
+        (self.owner, self.record, self.record_at) = (owner, record, cx.now());
         if !self.may_write(cx) {
             self.next_at = cx.now();
         }
@@ -107,6 +105,19 @@ impl BucketOwner {
 
     pub(super) fn may_write(&self, cx: &Context) -> bool {
         self.is_trusted && self.found.is_some_and(|(found, at)| found == Ownership::Own && cx.now().since(at) < self.lease())
+    }
+
+    /// Whether this is the broker that writes what the cluster has only once: the active one with the lowest id, or the next while that writes no
+    /// generation. It does no harm if several believe so.
+    pub(super) fn is_in_charge(&self, cx: &Context, image: &Image) -> bool {
+        let Some(rank) = image.brokers().keys().filter(|id| image.is_active(**id)).position(|id| *id == cx.me()) else { return false };
+        let wrote_last = cx.written_generation().number > 0 && cx.written_generation().number + 1 == self.record.next.number;
+        wrote_last || cx.now().since(self.record_at) >= self.lease().saturating_mul(rank as u32)
+    }
+
+    /// Whether the bucket has been identified for three intervals of this time, so that a swap would have shown.
+    pub(super) fn was_own_during(&self, cx: &Context, time: Range<Instant>) -> bool {
+        self.may_write(cx) && self.own_since.is_some_and(|own| own.max(time.start).after(self.lease()) <= time.end)
     }
 
     /// Whether it has been unable to write for longer than a restart explains.
@@ -216,7 +227,7 @@ impl BucketOwner {
     fn raise(&self, cx: &Context, image: &Image, listing: &Listing, names: &[String]) -> Option<(RemoteOp, Step)> {
         let (owner, next) = (self.owner?, self.record.next);
         let is_allowed = self.may_write(cx) || self.found.is_some_and(|(found, _)| found == Ownership::Unclaimed);
-        if !is_allowed || next.number == 0 || listing.record != self.record || !is_first_broker(cx, image) {
+        if !is_allowed || next.number == 0 || listing.record != self.record || !self.is_in_charge(cx, image) {
             return None;
         }
         let keys: Vec<String> = self.record.obsolete(names).map(|generation| generation.key(owner)).collect();

@@ -1,10 +1,10 @@
 //! Writes what a restore needs besides the records, one object at a time.
 //!
 //! Each broker writes how far its uploads have come, and a group coordinator the offsets of its partitions.
-//! The active broker with the lowest id does the rest. It does no harm if two brokers take
+//! The broker in charge writes the catalog. It does no harm if two brokers take
 //! themselves for that one, or have old metadata: an older version of an object has a lower name.
 
-use super::owner::is_first_broker;
+use super::owner::BucketOwner;
 use crate::broker::context::{Context, Operations};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
@@ -133,6 +133,7 @@ impl Publisher {
         metadata: &MetadataManager,
         replicas: &ReplicaManager,
         groups: GroupOffsets<'_>,
+        bucket: &BucketOwner,
     ) -> Option<Instant> {
         let wants_catalog = !self.is_catalog_current && self.catalog_not_before <= cx.now();
         let wants_groups = self.next_group_partition.is_some() || self.groups_at <= cx.now();
@@ -143,7 +144,7 @@ impl Publisher {
         let owner = image.last_remote_id().map(RemoteTopicId::owner)?;
         if wants_catalog {
             self.catalog_not_before = cx.now().after(config.backoff.max(PAUSE_PER_TOPIC.saturating_mul(image.counts().0 as u32)));
-            if let Some(epoch) = metadata.applied_epoch(replicas).filter(|_| is_first_broker(cx, image)) {
+            if let Some(epoch) = metadata.applied_epoch(replicas).filter(|_| bucket.is_in_charge(cx, image)) {
                 self.is_catalog_current = true;
                 self.put(cx, Document::Catalog, layout::catalog_dir(owner), (epoch, metadata.applied()), catalog(cx, image).encode());
                 return Some(self.catalog_not_before);

@@ -93,6 +93,9 @@ impl Plan {
         let effective = plan.create_topics(&mut cluster, true).await?;
         check_bucket(&store, &mut cluster, own, options).await?;
         let uploaded = source::uploads(&store, source).await?;
+        if options.topics.is_empty() {
+            plan.find_unlisted_topics(&store, uploaded.as_deref().unwrap_or_default()).await?;
+        }
         plan.load_manifests(&store, options).await?;
         plan.find_splits(uploaded);
         let (offsets, shared) = source::groups(&store, source, &mut plan.shortfalls).await?;
@@ -249,6 +252,9 @@ impl Topic {
         let Some(Verified { manifest: source, lost, .. }) = source else {
             return vec!["the source has no object of it, so it is empty; it was never uploaded, or its folder is missing".to_owned()];
         };
+        if let Some(why) = source.rebuilt().filter(|_| source.segments().is_empty() && lost.is_empty()) {
+            return vec![format!("it has no records, and the offset at which it continues is lost: {why}")];
+        }
         let Some((restored, target)) = restored.zip(self.target) else {
             let gaps = source.gaps(source.end()).map(|gap| format!("the source lacks the offsets {} to {}", gap.start, gap.end));
             return if lost.is_empty() { gaps.collect() } else { lost.clone() };

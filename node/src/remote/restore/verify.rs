@@ -63,6 +63,20 @@ fn is_replaced(newer: &Manifest, lost: &RemoteSegment) -> bool {
 }
 
 impl Plan {
+    /// Finds the topics that were uploaded after the catalog, which lacks them.
+    pub(super) async fn find_unlisted_topics(&mut self, store: &Store<'_>, uploaded: &[Uploaded]) -> Result<(), String> {
+        let mut unlisted: SortedMap<_, _> = uploaded.iter().filter(|it| it.by > self.time).map(|it| (it.topic, it.partition)).collect();
+        for id in self.topics.iter().filter_map(|topic| topic.entry.remote) {
+            unlisted.remove(&id);
+        }
+        for (id, index) in unlisted {
+            if !store.list(&PartitionDir::new(id, index).manifests()).await?.is_empty() {
+                self.shortfalls.push(format!("the topic in {id} is not restored: it is newer than the catalog, which has the names"));
+            }
+        }
+        Ok(())
+    }
+
     /// A transaction is whole if all partitions were uploaded up to the time of its commit. `uploaded` must have been read before the manifests.
     pub(super) fn find_splits(&mut self, uploaded: Option<Vec<Uploaded>>) {
         let all = || self.topics.iter().flat_map(|topic| topic.transactions.iter().enumerate().map(move |(at, it)| (topic, at, it)));

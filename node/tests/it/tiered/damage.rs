@@ -94,3 +94,18 @@ fn an_idle_partition_stops_writing_to_the_bucket() {
     };
     assert!((0..3).any(|_| is_quiet()));
 }
+
+#[test]
+fn a_lost_segment_is_an_error_until_it_is_put_back() {
+    let tiered = Tiered::start("tiered-lost-segment");
+    tiered.produce(0..100);
+    tiered.await_only_remote(100);
+    let segment = sorted_entries(&tiered.partition().join("segments")).remove(1);
+    std::fs::rename(&segment, tiered.site.path("segment")).unwrap();
+    assert!(tiered.run("consume t --from-beginning -e").unwrap_err().contains("is invalid or lost"));
+    tiered.until("health reports it", || tiered.run("cluster health").is_err_and(|report| report.contains("nor intact in the bucket")));
+
+    std::fs::rename(tiered.site.path("segment"), &segment).unwrap();
+    tiered.until("the alert ends", || tiered.run("cluster health").is_ok());
+    tiered.assert_reads("--from-beginning", 0..100);
+}

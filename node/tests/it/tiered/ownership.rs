@@ -164,7 +164,7 @@ fn an_older_bucket_keeps_its_records_and_its_gap_is_an_error_until_it_is_trimmed
 
     tiered.run(TAKE_OVER).unwrap();
     tiered.await_only_remote(50);
-    tiered.await_problem("t-0: offsets 20 to 40 are neither local nor in the bucket");
+    tiered.await_problem("t-0: offsets 20 to 40 are neither local nor intact in the bucket");
     assert_eq!(tiered.run("consume t --from-beginning -n 20 -f %o").unwrap().lines().last(), Some("19"));
     let refusal = tiered.run("consume t --from 20 -e").unwrap_err();
     assert!(refusal.contains("offset 20 is invalid or lost") && !refusal.contains("record-"), "{refusal}");

@@ -12,7 +12,7 @@ use crate::log::aborted::AbortedTxn;
 use crate::partition::PartitionId;
 use crate::remote::layout::PartitionDir;
 use crate::remote::segment::{Block, Index};
-use crate::remote::{Manifest, RemoteOp, RemoteOutcome, RemoteSegment};
+use crate::remote::{Manifest, RemoteFault, RemoteOp, RemoteOutcome, RemoteSegment};
 use crate::time::Instant;
 use crate::wire::batch::{Batch, BatchHeader};
 use crate::{mutant, probe};
@@ -156,6 +156,17 @@ impl<'a> CachedBlock<'a> {
 }
 
 #[derive(Clone, Debug)]
+pub(super) struct Loss {
+    key: Key,
+    pub(super) offsets: Range<Offset>,
+    pub(super) since: Instant,
+    /// The time of the last attempt.
+    pub(super) until: Instant,
+    /// Neither another bucket nor damage in transit explains it.
+    pub(super) is_confirmed: bool,
+}
+
+#[derive(Clone, Debug)]
 pub(super) struct BlockCache {
     capacity: u64,
     block_bytes: u64,
@@ -169,6 +180,8 @@ pub(super) struct BlockCache {
     paused: SortedMap<PartitionId, Instant>,
     /// The download of each partition that has failed last, and since when it fails.
     failing: SortedMap<PartitionId, (Key, Instant)>,
+    /// The object of each partition that is missing or corrupt at every attempt.
+    losses: SortedMap<PartitionId, Loss>,
     quota: Quota,
     downloaded_bytes: u64,
 }
@@ -184,6 +197,7 @@ impl BlockCache {
             downloads: Operations::default(),
             paused: SortedMap::new(),
             failing: SortedMap::new(),
+            losses: SortedMap::new(),
             quota: Quota::default(),
             downloaded_bytes: 0,
         }
@@ -203,6 +217,14 @@ impl BlockCache {
 
     pub(super) fn is_paused(&self, id: PartitionId) -> bool {
         self.paused.contains_key(&id)
+    }
+
+    pub(super) fn lost_offsets(&self, id: PartitionId) -> Option<Range<Offset>> {
+        self.losses.get(&id).filter(|loss| loss.is_confirmed).map(|loss| loss.offsets.clone())
+    }
+
+    pub(super) fn losses(&mut self) -> &mut SortedMap<PartitionId, Loss> {
+        &mut self.losses
     }
 
     pub(super) fn share(&self) -> (u64, usize) {
@@ -307,6 +329,7 @@ impl BlockCache {
         outcome: RemoteOutcome,
         start_of: impl Fn(PartitionId) -> Offset,
     ) -> Option<PartitionId> {
+        let has_responded = !matches!(outcome, Err(RemoteFault::Failed(_)));
         let mut contents = outcome.map(|reply| reply.into_ranges().into_iter());
         let (mut filled, mut error) = (None, None);
         for (key, charge) in self.downloads.take(ticket)? {
@@ -322,11 +345,21 @@ impl BlockCache {
                 if self.failing.get(&key.id).is_some_and(|(failing, _)| *failing == key) {
                     self.failing.remove(&key.id);
                 }
+                if self.losses.get(&key.id).is_some_and(|loss| loss.key == key) {
+                    self.losses.remove(&key.id);
+                }
                 continue;
             };
             // Retention may have deleted it meanwhile.
             if entry.end > start_of(key.id) {
                 error.get_or_insert_with(|| format!("cannot read offsets {} to {} from {}: {why}", key.base, entry.end, entry.object));
+                if has_responded {
+                    let first = Loss { key, offsets: key.base..entry.end, since: cx.now(), until: cx.now(), is_confirmed: false };
+                    let loss = self.losses.entry(key.id).or_insert(first);
+                    loss.until = if loss.key == key { cx.now() } else { loss.until };
+                } else if self.lost_offsets(key.id).is_none() {
+                    self.losses.remove(&key.id);
+                }
             }
             self.entries.remove(&key);
             self.used -= charge;
@@ -485,6 +518,7 @@ impl BlockCache {
 
     pub(super) fn forget(&mut self, id: PartitionId) {
         self.failing.remove(&id);
+        self.losses.remove(&id);
         let all = Key { id, is_block: false, base: Offset::ZERO }..=Key { id, is_block: true, base: Offset(i64::MAX) };
         for (key, entry) in self.entries.extract_if(all, |_, _| true).collect::<Vec<_>>() {
             match entry.state {

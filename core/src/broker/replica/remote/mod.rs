@@ -29,6 +29,7 @@ use crate::remote::layout::{PartitionDir, SegmentName};
 use crate::remote::{Manifest, RemoteOutcome, RemoteSegment, Update};
 use crate::time::Instant;
 use cache::BlockCache;
+use std::ops::Range;
 use std::time::Duration;
 
 /// How soon downloads and searches that could not continue are looked at again.
@@ -237,6 +238,23 @@ impl ReplicaManager {
         self.manifest(id)?.segments_from(offset).next().filter(|segment| segment.base <= offset)
     }
 
+    /// Offsets that a manifest lists, but whose object is missing or corrupt.
+    pub(crate) fn lost_offsets(&self, id: PartitionId) -> Option<Range<Offset>> {
+        self.remote.cache.lost_offsets(id)
+    }
+
+    /// Tries the failed downloads again. One counts as lost if the time from its first to its last failure `has_lasted`.
+    pub(crate) fn find_lost_segments(&mut self, cx: &mut Context, has_lasted: impl Fn(&Context, Range<Instant>) -> bool) {
+        for (id, mut loss) in std::mem::take(self.remote.cache.losses()) {
+            let Some(start) = self.manifest(id).map(Manifest::start).filter(|start| *start < loss.offsets.end) else { continue };
+            loss.is_confirmed |= has_lasted(cx, loss.since..loss.until);
+            let from = start.max(loss.offsets.start);
+            self.remote.cache.losses().insert(id, loss);
+            self.request_remote(cx, id, from);
+            self.wake_remote_readers(cx, id);
+        }
+    }
+
     pub(crate) fn set_gaps_lost(&mut self, id: PartitionId, are_lost: bool) {
         self.remote.logs.get_mut(&id).into_iter().for_each(|log| log.are_gaps_lost = are_lost);
     }
@@ -248,7 +266,8 @@ impl ReplicaManager {
 
     /// `offset` is below the start of a leader's `log`.
     pub(crate) fn remote_read(&self, id: PartitionId, log: &Log, offset: Offset) -> RemoteRead<'_> {
-        match (self.log_start(id, log), self.remote_segment(id, offset)) {
+        let is_lost = self.lost_offsets(id).is_some_and(|lost| lost.contains(&offset));
+        match (self.log_start(id, log), self.remote_segment(id, offset).filter(|_| !is_lost)) {
             (start, _) if offset < start.unwrap_or_default() => RemoteRead::Deleted,
             (None, _) => RemoteRead::Pending,
             (Some(_), None) if self.may_have_expired(id, offset) => RemoteRead::Pending,
