@@ -118,7 +118,7 @@ impl Tiering {
                     Step::Load(rebuilder)
                 };
                 self.commits.insert(cx.remote(op), (attempt, step));
-            } else if !may_write && !writer.uploads.is_empty() && writer.state == State::Active {
+            } else if self.owner.is_doubted() && !writer.uploads.is_empty() && writer.state == State::Active {
                 // They may have gone to another bucket.
                 self.restart(cx, id);
             } else if !may_write {

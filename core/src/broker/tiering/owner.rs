@@ -17,6 +17,8 @@ use std::time::Duration;
 /// A listing permits writes for this many intervals. A process that may be a copy of a running cluster waits as long, during which the original
 /// writes a generation that the copy does not know.
 const LEASE_INTERVALS: u32 = 3;
+/// A bucket that has refused this many generations in a row is full, and must be emptied without one.
+const REFUSALS_MAX: u32 = 3;
 
 /// A listing of the cluster's folder that is in flight.
 #[derive(Clone, Debug)]
@@ -46,6 +48,11 @@ pub(super) struct BucketOwner {
     found: Option<(Ownership, Instant)>,
     /// Since when all listings have shown the folder as the cluster's own.
     own_since: Option<Instant>,
+    /// The last listing had the announced generation.
+    has_seen_next: bool,
+    /// No other writer has shown up for three intervals, so this process may write generations.
+    has_waited: bool,
+    refusals: u32,
     /// This process is not part of a copy of a running cluster.
     is_trusted: bool,
     /// Since when no listing has succeeded or shown the folder as the cluster's own.
@@ -66,6 +73,9 @@ impl BucketOwner {
             first_number: 0,
             found: None,
             own_since: None,
+            has_seen_next: false,
+            has_waited: false,
+            refusals: 0,
             is_trusted: false,
             failing_since: None,
             steps: Operations::default(),
@@ -84,11 +94,12 @@ impl BucketOwner {
         if (owner, &record) == (self.owner, &self.record) {
             return;
         }
-        if record.is_taking_over() {
+        // A copy knows the first token too. The second was drawn since, and the next listing shows whether a copy has written one of its own.
+        let is_proven = !self.is_trusted && record.next.number > self.first_number + 1;
+        if record.is_taking_over() || is_proven {
             self.found = None;
         }
-        // An operator has taken the bucket over, or a trusted broker of this cluster has written a generation.
-        self.is_trusted |= record.next.number > self.first_number;
+        self.is_trusted |= is_proven;
         (self.owner, self.record, self.record_at) = (owner, record, cx.now());
         if !self.may_write(cx) {
             self.next_at = cx.now();
@@ -118,6 +129,11 @@ impl BucketOwner {
     /// Whether the bucket has been identified for three intervals of this time, so that a swap would have shown.
     pub(super) fn was_own_during(&self, cx: &Context, time: Range<Instant>) -> bool {
         self.may_write(cx) && self.own_since.is_some_and(|own| own.max(time.start).after(self.lease()) <= time.end)
+    }
+
+    /// Whether the last listing has shown another bucket or another writer.
+    pub(super) fn is_doubted(&self) -> bool {
+        self.found.is_some_and(|(found, _)| found != Ownership::Own)
     }
 
     /// Whether it has been unable to write for longer than a restart explains.
@@ -157,9 +173,12 @@ impl BucketOwner {
         let was_own = listing.record.lineage == self.record.lineage && listing.record.ownership(&names) == Ownership::Own;
         let found = if was_own { Ownership::Own } else { self.record.ownership(&names) };
         self.found = Some((found, cx.now()));
+        let had_seen_next = std::mem::replace(&mut self.has_seen_next, names.contains(&self.record.next.to_string()));
+        // A copy that has started a moment earlier may have written it.
+        self.own_since.take_if(|_| self.has_seen_next && !had_seen_next && !self.has_waited && !self.is_trusted);
         self.own_since = (found == Ownership::Own).then(|| self.own_since.unwrap_or(cx.now()));
-        self.is_trusted |=
-            found == Ownership::Unclaimed || self.own_since.is_some_and(|since| since.after(self.lease()) <= listing.started);
+        self.has_waited |= self.own_since.is_some_and(|since| since.after(self.lease()) <= listing.started);
+        self.is_trusted |= found == Ownership::Unclaimed;
         let owner = self.owner.expect("it was listed");
         match found {
             Ownership::Own => {
@@ -209,8 +228,13 @@ impl BucketOwner {
             (Step::Prune(_), Err(fault)) if self.record.is_taking_over() => Err(format!("cannot delete the earlier generations: {fault}")),
             // The next round repeats a deletion.
             (Step::Prune(next), _) => Ok(Some(put(owner, next))),
-            (Step::Put(next), Err(fault)) => Err(format!("cannot write {}: {fault}", next.key(owner))),
+            (Step::Put(next), Err(fault)) => {
+                self.refusals = self.refusals.saturating_add(1);
+                self.is_trusted |= self.refusals >= REFUSALS_MAX;
+                Err(format!("cannot write {}: {fault}", next.key(owner)))
+            }
             (Step::Put(next), Ok(_)) => {
+                self.refusals = 0;
                 cx.set_written_generation(next);
                 Ok(None)
             }
@@ -226,7 +250,11 @@ impl BucketOwner {
     /// The first request that writes the next generation, if that is this broker's task.
     fn raise(&self, cx: &Context, image: &Image, listing: &Listing, names: &[String]) -> Option<(RemoteOp, Step)> {
         let (owner, next) = (self.owner?, self.record.next);
-        let is_allowed = self.may_write(cx) || self.found.is_some_and(|(found, _)| found == Ownership::Unclaimed);
+        let is_allowed = match self.found?.0 {
+            Ownership::Own => self.is_trusted || self.has_waited,
+            Ownership::Unclaimed => true,
+            Ownership::Foreign | Ownership::Missing => false,
+        };
         if !is_allowed || next.number == 0 || listing.record != self.record || !self.is_in_charge(cx, image) {
             return None;
         }

@@ -63,15 +63,14 @@ fn is_replaced(newer: &Manifest, lost: &RemoteSegment) -> bool {
 }
 
 impl Plan {
-    /// Finds the topics that were uploaded after the catalog, which lacks them.
+    /// Finds the partitions that were uploaded after the catalog, which lacks them.
     pub(super) async fn find_unlisted_topics(&mut self, store: &Store<'_>, uploaded: &[Uploaded]) -> Result<(), String> {
-        let mut unlisted: SortedMap<_, _> = uploaded.iter().filter(|it| it.by > self.time).map(|it| (it.topic, it.partition)).collect();
-        for id in self.topics.iter().filter_map(|topic| topic.entry.remote) {
-            unlisted.remove(&id);
-        }
+        let listed: SortedMap<_, _> = self.topics.iter().filter_map(|it| Some((it.entry.remote?, it.entry.partitions))).collect();
+        let is_unlisted = |it: &&Uploaded| it.by > self.time && listed.get(&it.topic).is_none_or(|count| it.partition.0 >= *count);
+        let unlisted: SortedMap<_, _> = uploaded.iter().filter(is_unlisted).map(|it| (it.topic, it.partition)).collect();
         for (id, index) in unlisted {
             if !store.list(&PartitionDir::new(id, index).manifests()).await?.is_empty() {
-                self.shortfalls.push(format!("the topic in {id} is not restored: it is newer than the catalog, which has the names"));
+                self.shortfalls.push(format!("partitions in {id} are not restored: they are newer than the catalog of topics"));
             }
         }
         Ok(())

@@ -122,6 +122,28 @@ fn a_copy_of_a_running_cluster_only_reads_the_bucket_until_it_has_its_own() {
 }
 
 #[test]
+fn a_copy_that_starts_just_after_the_original_never_writes() {
+    let mut original = Tiered::start("tiered-cold-original");
+    original.produce(0..20);
+    original.await_only_remote(20);
+    let site = Site::new("tiered-cold-copy", std::fs::read(original.site.path("server.properties")).unwrap());
+    original.while_stopped(Signal::TERM, |stopped| copy(&stopped.path("data"), &site.path("data")));
+    original.produce(20..30);
+    // Less than the three intervals for which both wait.
+    std::thread::sleep(std::time::Duration::from_millis(1_500));
+    let mut node = site.serve();
+    let staging = Tiered { address: node.address(), node, site, terminal: Site::new("tiered-cold-terminal", "") };
+    staging.feed("produce t", &"staging\n".repeat(50)).unwrap();
+    staging.run("topic configure t --set retention.ms=100").unwrap();
+    staging.await_problem("another copy of this cluster");
+
+    original.produce(30..40);
+    original.await_only_remote(40);
+    original.assert_reads("--from-beginning", 0..40);
+    original.run("cluster health").unwrap();
+}
+
+#[test]
 fn a_node_from_a_backup_changes_nothing_in_the_bucket() {
     let mut tiered = Tiered::start("tiered-backup");
     tiered.produce(0..10);
