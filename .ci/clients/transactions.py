@@ -38,7 +38,7 @@ CLIENTS: dict[str, tuple[list[str | Path], str, bool]] = {
     "java": ([HERE / "jvm", "Transactions"], "ProducerFencedException", True),
     "librdkafka": ([CACHE / "python/bin/python", HERE / "transactions_confluent.py"], "code=_FENCED", False),
     "franz": ([CACHE / "bin/transactions", "franz"], "PRODUCER_FENCED", True),
-    "sarama": ([CACHE / "bin/transactions", "sarama"], "code = 90", False),
+    "sarama": ([CACHE / "bin/transactions", "sarama"], "There is a newer producer", False),
     "kafkajs": (["env", f"NODE_PATH={CACHE}/node/node_modules", "node", HERE / "node/transactions.js"], "INVALID_PRODUCER_EPOCH", False),
 }
 

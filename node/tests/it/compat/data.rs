@@ -81,12 +81,12 @@ fn assert_bucket_opens_whole(fixture: &str) {
         site.write("server.properties", format!("{}remote.log.storage.url={url}", recorded("format-7/server.properties")));
         site.run(Command::new("tar").arg("-xzf").arg(path(&format!("{fixture}/data.tar.gz")))).expect("tar extracts the fixture");
         if is_restored {
-            std::fs::remove_dir_all(site.path("data")).unwrap();
-            site.format().unwrap();
+            std::fs::remove_dir_all(site.path("data")).expect("the fixture has it");
+            site.format().expect("the folder is empty");
         }
         let mut node = site.serve();
         let address = node.address();
-        let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), "").unwrap();
+        let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), "").expect("the command succeeds");
         if is_restored {
             run("restore server.properties");
         }

@@ -29,12 +29,12 @@ fn a_corrupt_or_lost_manifest_is_rebuilt_from_the_segments() {
     tiered.restart_with("remote.log.orphan.check.interval.ms=50");
     let (mut end, damages): (i64, [fn(&Path); 2]) = (0, [flip, remove]);
     for (damage, is_base) in damages.into_iter().flat_map(|damage| [(damage, false), (damage, true)]) {
-        let manifests = tiered.partition().join("manifests");
         let mut has_base = false;
         while !has_base {
             tiered.produce(end..end + 100);
             end += 100;
             tiered.await_only_remote(end);
+            let manifests = tiered.partition().join("manifests");
             tiered.while_stopped(Signal::TERM, |_| {
                 let all = sorted_entries(&manifests);
                 has_base = all.len() == 2 && end > 300;

@@ -115,6 +115,7 @@ fn a_copy_of_a_running_cluster_only_reads_the_bucket_until_it_has_its_own() {
     staging.run(TAKE_OVER).unwrap();
     staging.await_only_remote(21);
     staging.crash_and_restart();
+    staging.until("the leader has its manifest", || staging.offset(EARLIEST).is_some());
     assert_eq!(staging.run("consume t --from 20 -e -f %o=%v").unwrap(), "20=staging\n");
     assert_eq!(staging.run("consume t --from-beginning -e").unwrap().lines().count(), 21);
     staging.run("cluster health").unwrap();
