@@ -1,5 +1,5 @@
 //! Every table against `kafka-protocol`, whose code comes from the same schemas by another way: random values of ours, written by us, must be read by it,
-//! written again to the same bytes, and read back by us. Versions that it does not know are named here, and are only read back by us.
+//! written again to the same bytes, and read back by us. A version that it does not know must be named here.
 
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
@@ -159,42 +159,14 @@ compare_all! {
     delete_share_group_offsets::DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse: 0..=0, flexible 0;
 }
 
-/// What `kafka-protocol` 0.18 does not know, since its schemas end at Kafka 4.1.
-const NEWER_REQUESTS: [&str; 12] = [
-    "ListOffsetsRequest 11",
-    "OffsetCommitRequest 10",
-    "OffsetFetchRequest 10",
-    "WriteTxnMarkersRequest 2",
-    "DescribeLogDirsRequest 5",
-    "BrokerHeartbeatRequest 2",
-    "AddRaftVoterRequest 1",
-    "ShareFetchRequest 2",
-    "ShareAcknowledgeRequest 2",
-    "WriteShareGroupStateRequest 1",
-    "ReadShareGroupStateSummaryRequest 1",
-    "DescribeShareGroupOffsetsRequest 1",
-];
-const NEWER_RESPONSES: [&str; 10] = [
-    "ListOffsetsResponse 11",
-    "WriteTxnMarkersResponse 2",
-    "DescribeLogDirsResponse 5",
-    "BrokerHeartbeatResponse 2",
-    "AddRaftVoterResponse 1",
-    "ShareFetchResponse 2",
-    "ShareAcknowledgeResponse 2",
-    "WriteShareGroupStateResponse 1",
-    "ReadShareGroupStateSummaryResponse 1",
-    "DescribeShareGroupOffsetsResponse 1",
-];
-
 #[test]
 fn requests_agree_with_kafka_protocol() {
-    assert_eq!(requests(), NEWER_REQUESTS);
+    assert_eq!(requests(), [""; 0]);
 }
 
 #[test]
 fn responses_agree_with_kafka_protocol() {
-    assert_eq!(responses(), NEWER_RESPONSES);
+    assert_eq!(responses(), [""; 0]);
 }
 
 #[test]
