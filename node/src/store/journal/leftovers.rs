@@ -6,7 +6,6 @@
 //! | `journal-N.unread.wal` | a replayed file with bytes that are no valid frames | recovery ends |
 //! | `journal-N.corrupt` | either of these, if it may hold lost records; it is never read | the operator deletes it |
 
-use super::releases::OLD_SUFFIX;
 use crate::store::format::io::{remove_if_there, sync_dir};
 use crate::sys::fs::AnyFs;
 use klamm_core::log::FoundLog;
@@ -16,6 +15,8 @@ use std::io;
 use tracing::warn;
 
 pub(super) const SUFFIX: &str = ".wal";
+/// Before format version 10.
+pub(super) const OLD_SUFFIX: &str = ".tmp";
 pub(super) const PENDING: &str = ".pending.wal";
 pub(super) const UNREAD: &str = ".unread.wal";
 

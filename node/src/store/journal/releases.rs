@@ -1,11 +1,10 @@
 //! The journal and other releases. Before format version 10, the names of its files ended in `.tmp`.
 
-use super::leftovers::{SUFFIX, journal_files};
+use super::leftovers::{OLD_SUFFIX, SUFFIX, journal_files};
 use crate::store::format::io::sync_dir;
 use crate::sys::fs::{AnyFs, is_full};
 use std::io;
 
-pub(super) const OLD_SUFFIX: &str = ".tmp";
 /// An empty folder. An older release would overlook the journal; it takes this for one of its own journal files, cannot read it, and stops.
 const GUARD: &str = "journal-needs-a-newer-release.pending.tmp";
 

@@ -46,7 +46,8 @@ impl Rule for DescribeLogDirsRequest {
         }
         model.admin.log_dirs.insert(call.broker, dirs);
         order_like(&mut results, &actual.results, |it| it.log_dir.clone());
-        Ok(DescribeLogDirsResponse { results, ..Default::default() })
+        // Kafka has no such field, and the model has no bucket.
+        Ok(DescribeLogDirsResponse { results, klamm_tiers: actual.klamm_tiers.clone(), ..Default::default() })
     }
 }
 
