@@ -171,8 +171,11 @@ impl Oracle {
         let is_current = self.tiers.is_some() && self.newest.1.topic_by_id(partition.id.topic).is_some();
         let is_tiered = || view.image().properties(&Resource::topic(&partition.topic)).get(ORIGIN) == Some(&Origin::Created.to_string());
         let end = self.uploaded(partition.id);
-        let has_expired = || self.tiers.as_ref().is_some_and(|tiers| self.is_expired(tiers, partition.id, end..start));
-        if is_current && start > end && is_tiered() && !self.may_lose(&self.newest.1, partition.id) && !has_expired() {
+        let expired = self.tiers.as_ref().filter(|tiers| is_current && start > end && self.is_expired(tiers, partition.id, end..start));
+        if let Some(tiers) = expired {
+            // A fetch of these records waits for the next manifest, like one of uploaded records.
+            tiers.uploaded.raise(&partition.topic, partition.id.index, start);
+        } else if is_current && start > end && is_tiered() && !self.may_lose(&self.newest.1, partition.id) {
             return Err(format!("the local log starts at {start}, but the bucket has only the records below {end}"));
         }
         let mut folders = self.tiers.iter().flat_map(|tiers| tiers.folders.iter());

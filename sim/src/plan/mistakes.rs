@@ -68,3 +68,10 @@ pub(super) fn mistake(plan: &Plan, rng: &mut Rng) -> Option<(u64, Fault)> {
     let at = rng.random_range(3 * SECOND..LOAD - lasts - 2 * SECOND);
     rng.random_ratio(1, 3).then_some((at, Fault::Misconfigure { mistake, lasts }))
 }
+
+impl Plan {
+    /// Whether a node restarts without its authorizer.
+    pub(crate) fn drops_authorizer(&self) -> bool {
+        self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Misconfigure { mistake: Mistake::NoAuthorizer, .. }))
+    }
+}

@@ -1,6 +1,7 @@
 //! An administrator who adds and removes ACLs, SCRAM credentials and quotas at random.
 
 use super::{pick, salted_password};
+use crate::plan::current::Plan;
 use crate::plan::security::{FIRST_CONTROLLER_USER, FIRST_USER, SecurityKnobs, TOPICS, USERS};
 use crate::random::Random as _;
 use crate::workload::Book;
@@ -32,11 +33,20 @@ pub(super) struct Admin {
     rng: Rng,
     next: Instant,
     changes: u32,
+    /// A controller without an authorizer refuses the first ACL, which would make it stop.
+    may_lack_authorizer: bool,
 }
 
 impl Admin {
-    pub(super) fn new(seed: u64, knobs: SecurityKnobs, book: Book) -> Self {
-        Self { knobs, book, rng: rng::stream(seed, "security admin"), next: Instant::default(), changes: 0 }
+    pub(super) fn new(plan: &Plan, knobs: SecurityKnobs, book: Book) -> Self {
+        Self {
+            knobs,
+            book,
+            rng: rng::stream(plan.seed, "security admin"),
+            next: Instant::default(),
+            changes: 0,
+            may_lack_authorizer: plan.drops_authorizer(),
+        }
     }
 
     fn acl(&mut self) -> AclCreation {
@@ -131,7 +141,8 @@ impl Task for Admin {
 
     fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
         let code = first_error(*response.api().versions().end(), response);
-        if !(code.is_none() || code.is_retriable() || code == ErrorCode::RESOURCE_NOT_FOUND) {
+        let is_expected = code == ErrorCode::RESOURCE_NOT_FOUND || (code == ErrorCode::SECURITY_DISABLED && self.may_lack_authorizer);
+        if !(code.is_none() || code.is_retriable() || is_expected) {
             self.book.borrow_mut().violations.push(format!("security: a change by a super user failed with {code}"));
         }
     }

@@ -34,7 +34,7 @@ pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId
     let of_brokers = (FIRST_USER..FIRST_CONTROLLER_USER).map(|id| (id, with_sasl.clone()));
     let users = of_brokers.chain((FIRST_CONTROLLER_USER..).zip(controllers.map(|address| vec![address])));
     let mut clients: Vec<(ClientId, Box<dyn Actor>)> = Vec::new();
-    clients.push((ClientId(ADMIN), Box::new(TaskClient::new(at.to_vec(), Admin::new(plan.seed, knobs, book.clone())))));
+    clients.push((ClientId(ADMIN), Box::new(TaskClient::new(at.to_vec(), Admin::new(plan, knobs, book.clone())))));
     for (id, at) in users {
         clients.push((ClientId(id), Box::new(User::new(id, at, plan.seed, knobs, book.clone()))));
     }
