@@ -62,7 +62,9 @@ impl Cluster {
 
     /// Returns the paths that `find` prints for these arguments, in the folders of all nodes.
     pub(super) fn find(&self, arguments: &str) -> String {
-        self.sites.iter().map(|site| site.run(Command::new("find").args(arguments.split(' '))).expect("find runs")).collect()
+        // `Site::run` would share its output file with the running node.
+        let find = |site: &Site| Command::new("find").args(arguments.split(' ')).current_dir(site.path("")).output().expect("find runs");
+        self.sites.iter().map(|site| String::from_utf8_lossy(&find(site).stdout).into_owned()).collect()
     }
 
     pub(super) fn kill(&mut self) {
