@@ -58,18 +58,33 @@ impl Store {
         if let RemoteOp::FindTime { batch, time, from } = op {
             return tokio::task::spawn_blocking(move || find_time(&batch, time, from)).await.expect("the search does not panic");
         }
-        let may_be_absent =
-            matches!(op, RemoteOp::Get { .. } | RemoteOp::GetRanges { .. } | RemoteOp::Inspect { .. } | RemoteOp::Copy { .. });
-        let may_exist = matches!(op, RemoteOp::Put { is_exclusive: true, .. });
-        self.checked(op).await.map_err(|error| {
-            if may_be_absent && errors::is_missing_object(&error) {
-                RemoteFault::NotFound
-            } else if may_exist && matches!(error, Error::AlreadyExists { .. }) {
-                RemoteFault::Exists
-            } else {
-                RemoteFault::Failed(self.secrets.describe(&error))
+        let source = match &op {
+            RemoteOp::Get { key } | RemoteOp::GetRanges { key, .. } | RemoteOp::Inspect { key, .. } | RemoteOp::Copy { from: key, .. } => {
+                Some(key.clone())
             }
+            RemoteOp::Put { .. }
+            | RemoteOp::List { .. }
+            | RemoteOp::Delete { .. }
+            | RemoteOp::DeleteAll { .. }
+            | RemoteOp::FindTime { .. } => None,
+        };
+        let may_exist = matches!(op, RemoteOp::Put { is_exclusive: true, .. });
+        let error = match self.checked(op).await {
+            Ok(reply) => return Ok(reply),
+            Err(error) => error,
+        };
+        Err(match source {
+            Some(key) if self.is_missing(&key, &error).await => RemoteFault::NotFound,
+            None if may_exist && matches!(error, Error::AlreadyExists { .. }) => RemoteFault::Exists,
+            Some(_) | None => RemoteFault::Failed(self.secrets.describe(&error)),
         })
+    }
+
+    /// Some stores deny access to a missing object if the permission to list is limited to a prefix. A listing then decides.
+    async fn is_missing(&self, key: &str, error: &Error) -> bool {
+        let Error::PermissionDenied { .. } = error else { return errors::is_missing_object(error) };
+        let (dir, name) = key.rsplit_once('/').unwrap_or(("", key));
+        self.checked(RemoteOp::List { dir: dir.to_owned() }).await.is_ok_and(|reply| reply.into_names().iter().all(|listed| listed != name))
     }
 
     /// A result counts only if the folder was there both before and after the operation.
