@@ -39,11 +39,8 @@ pub(super) fn open(url: &Url, options: &Options, timeout: &str, secrets: &Secret
 fn s3(options: &Options) -> Result<AmazonS3Builder, String> {
     let options = parse::<S3Key>(options)?;
     let has = |key| options.iter().any(|(set, _)| *set == key);
-    let variables = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let variables = variables.filter(|(name, _)| name.starts_with("AWS_"));
-    let variables = variables.filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse::<S3Key>().ok()?, value)));
     // A session token belongs to the keys in the environment.
-    let variables = variables.filter(|(key, _)| !(*key == S3Key::Token && has(S3Key::AccessKeyId)));
+    let variables = variables("AWS_").filter(|(key, _)| !(*key == S3Key::Token && has(S3Key::AccessKeyId)));
     let mut builder = variables.fold(AmazonS3Builder::new(), |builder, (key, value)| builder.with_config(key, value));
     // Signing the payload takes a SHA-256 of it, which costs many times as much as a CRC. The signature covers the CRC's header.
     if !has(S3Key::UnsignedPayload) && std::env::var_os("AWS_UNSIGNED_PAYLOAD").is_none() {
@@ -59,16 +56,40 @@ fn s3(options: &Options) -> Result<AmazonS3Builder, String> {
 }
 
 fn google(options: &Options) -> Result<GoogleCloudStorageBuilder, String> {
-    let builder = GoogleCloudStorageBuilder::from_env();
-    let builder = parse(options)?.into_iter().fold(builder, |builder, (key, value)| builder.with_config(key, value));
+    use GoogleConfigKey::{ApplicationCredentials, BearerToken, ServiceAccount, ServiceAccountKey};
+    let variables = std::env::var("SERVICE_ACCOUNT").ok().map(|path| (ServiceAccount, path)).into_iter().chain(variables("GOOGLE_"));
+    let settings = combine(variables, options, &[ApplicationCredentials, BearerToken, ServiceAccount, ServiceAccountKey])?;
+    let builder = settings.into_iter().fold(GoogleCloudStorageBuilder::new(), |builder, (key, value)| builder.with_config(key, value));
     let is_plain = is_plain_http(builder.get_config_value(&GoogleConfigKey::BaseUrl))?;
     Ok(if is_plain { builder.with_config(GoogleConfigKey::Client(ClientConfigKey::AllowHttp), "true") } else { builder })
 }
 
 fn azure(options: &Options) -> Result<MicrosoftAzureBuilder, String> {
-    let builder = MicrosoftAzureBuilder::from_env();
-    let builder = parse(options)?.into_iter().fold(builder, |builder, (key, value)| builder.with_config(key, value));
+    use AzureConfigKey::{AccessKey, ClientSecret, FederatedTokenFile, MsiEndpoint, SasKey, Token};
+    let variables = variables("AZURE_").chain(std::env::var("IDENTITY_ENDPOINT").ok().map(|endpoint| (MsiEndpoint, endpoint)));
+    let settings = combine(variables, options, &[AccessKey, ClientSecret, FederatedTokenFile, SasKey, Token])?;
+    let builder = settings.into_iter().fold(MicrosoftAzureBuilder::new(), |builder, (key, value)| builder.with_config(key, value));
     Ok(if is_plain_http(builder.get_config_value(&AzureConfigKey::Endpoint))? { builder.with_allow_http(true) } else { builder })
+}
+
+/// The environment variables with this prefix that the library knows.
+fn variables<Key: FromStr>(prefix: &str) -> impl Iterator<Item = (Key, String)> {
+    let variables = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    variables
+        .filter(move |(name, _)| name.starts_with(prefix))
+        .filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value)))
+}
+
+/// The variables, followed by the options. The library ranks `credentials` by their kind, so one in the options hides all those in the environment.
+fn combine<Key: FromStr + PartialEq>(
+    variables: impl Iterator<Item = (Key, String)>,
+    options: &Options,
+    credentials: &[Key],
+) -> Result<Vec<(Key, String)>, String> {
+    let options = parse::<Key>(options)?;
+    let has_own = options.iter().any(|(key, _)| credentials.contains(key));
+    let variables = variables.filter(|(key, _)| !(has_own && credentials.contains(key)));
+    Ok(variables.chain(options.into_iter().map(|(key, value)| (key, value.to_owned()))).collect())
 }
 
 fn parse<Key: FromStr>(options: &Options) -> Result<Vec<(Key, &str)>, String> {
