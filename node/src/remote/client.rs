@@ -175,6 +175,9 @@ mod tests {
         ] {
             assert_eq!(client.perform(op.clone()).await, expected, "{op:?}");
         }
+        // A cached block must not keep the memory of the others.
+        let parts = client.perform(get("a/b/1")).await;
+        assert!(matches!(&parts, Ok(RemoteReply::Ranges(parts)) if parts.iter().all(Bytes::is_unique)), "{parts:?}");
         assert!(root.join("a/b/unfinished#1").exists() && !root.join("a/b/abandoned#1").exists());
         for _ in 0..2 {
             assert_eq!(client.perform(RemoteOp::DeleteAll { dir: "a/b".to_owned() }).await, Ok(RemoteReply::Done));
