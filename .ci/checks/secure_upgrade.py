@@ -203,6 +203,7 @@ def main() -> None:
             log = (Path(cluster.path(order[0])) / "node.log").read_text()
             expect(f"node {order[0]} reports corruption", [line for line in log.splitlines() if "corrupt" in line], [])
         total = sum(rounds().values())
+        upgrade.check_refuses_journal(cluster, old)
     print(f"3 secured nodes upgraded; each serves exactly the {total} committed transactions, and none of the {total} aborted ones")
 
 

@@ -108,6 +108,23 @@ def check_transactions(cluster: Cluster) -> None:
             transactions.check_client(cluster, client, level)
 
 
+def check_refuses_journal(cluster: Cluster, old: Path) -> None:
+    """The old release would overlook the journal of a node that has crashed, so it must neither start nor change a file."""
+    node = cluster.ids[0]
+    cluster.signal(node, signal.SIGKILL)
+
+    def files() -> dict[Path, tuple[int, int]]:
+        paths = (path for path in cluster.data(node).rglob("*") if path.name != ".lock")
+        return {path: (path.stat().st_size, path.stat().st_mtime_ns) for path in paths}
+
+    before = files()
+    require(any(path.suffix == ".wal" for path in before), "the crash has left no journal")
+    command = [str(old), "serve", str(Path(cluster.path(node)) / "server.properties")]
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    require(result.returncode and "Is a directory" in result.stderr, f"the old release ended with: {result.stderr}")
+    require(files() == before, "the old release has changed the directory")
+
+
 def build(*command: str) -> str:
     """Runs a command in the repository root and returns its output."""
     result = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
@@ -171,6 +188,7 @@ def main() -> None:
             if (offsets := retry("fetching offsets", partial(committed, cluster, member.group))) != ends:
                 raise CheckError(f"group {member.group} has offsets {offsets}, but committed {ends}")
         check_transactions(cluster)
+        check_refuses_journal(cluster, old)
     print(f"3 nodes upgraded; all {total} acknowledged records are there, once and in order, both groups read them, and transactions work")
 
 

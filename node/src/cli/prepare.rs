@@ -65,7 +65,7 @@ async fn recover(config: &Config) -> Result<(), String> {
     if let Stopped::Failed(why) = node.stopped().await {
         return Err(why);
     }
-    if let Some(dir) = config.log_dirs.iter().find(|dir| !dir.join(CLEAN_FILE).exists()) {
+    if let Some(dir) = config.log_dirs.iter().find(|dir| !dir.join(CLEAN_FILE).is_file()) {
         return Err(format!("{} could not be recovered; check its disk, and run `klamm repair`", dir.display()));
     }
     for dir in &config.log_dirs {

@@ -122,7 +122,7 @@ impl Serve {
             take_over(config, &disks, inspection).await?;
         }
         let pages = Pages::open(config, &disks, has_acls).await?;
-        let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).exists());
+        let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).is_file());
         let guard = takeover::keep_kafka_out(disks.iter().map(|(_, disk)| disk.clone()).collect());
         let mut starting = std::pin::pin!(Node::start_with(config, security, world(cluster.clone(), disks, 1)));
         let started = tokio::select! {

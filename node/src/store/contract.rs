@@ -835,7 +835,7 @@ async fn leftovers_are_removed<F: Fs + Clone>(fs: &F) {
     let root: Vec<String> = fs.list("").await.expect("the root").into_iter().map(|entry| entry.name).collect();
     let root: Vec<_> = root.into_iter().filter(|name| format::checksum::subject(name).is_none()).collect();
     let guard = "journal-needs-a-newer-release.pending.tmp";
-    assert_eq!(root, [".lock", super::BOUNDS_FILE, guard, "meta.properties", "recovery-point-offset-checkpoint", "t-0"]);
+    assert_eq!(root, [super::CLEAN_FILE, ".lock", super::BOUNDS_FILE, guard, "meta.properties", "recovery-point-offset-checkpoint", "t-0"]);
     let log: Vec<String> = fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
     assert!(
         log.iter()

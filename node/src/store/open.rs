@@ -1,14 +1,14 @@
 //! Startup: opens log directories and recovers their logs.
 
+use super::close::take_mark;
 use super::directory::Dir;
 use super::format::bound::Bound;
 use super::format::bounds::{BOUNDS_FILE, Bounds};
 use super::format::checksum::{self, Checksums, Verdict};
 use super::format::deletion::remove_folder;
-use super::format::io::{LARGE_BYTES, SMALL_BYTES, read_at_most, read_small, read_text, remove_if_there, sync_dir};
+use super::format::io::{LARGE_BYTES, SMALL_BYTES, read_at_most, read_text, remove_if_there, sync_dir};
 use super::format::names::{
-    CLEAN_FILE, CLEANED, COMPACTED_FILE, CORRUPT, EPOCHS_FILE, LOCK_FILE, POINTS_FILE, RESTART, SWAP, is_deleted_folder, is_log_folder,
-    is_stray_folder,
+    CLEANED, COMPACTED_FILE, CORRUPT, EPOCHS_FILE, LOCK_FILE, POINTS_FILE, RESTART, SWAP, is_deleted_folder, is_log_folder, is_stray_folder,
 };
 use super::format::ownership::{holds_no_log, is_root_file, is_unlinked};
 use super::format::properties::{Identity, MetaProperties};
@@ -311,16 +311,6 @@ fn check(properties: &MetaProperties, identity: &Identity) -> Result<(), OpenErr
         return Ok(());
     }
     Err(OpenError::Foreign(format!("it belongs to {}, not to {identity}", properties.owner)))
-}
-
-/// The mark of a clean shutdown, which is gone before anything else is done: it must not outlive a crash.
-async fn take_mark(fs: &AnyFs) -> io::Result<Option<Bytes>> {
-    let mark = read_small(fs, CLEAN_FILE).await?;
-    if mark.is_some() {
-        remove_if_there(fs, CLEAN_FILE).await?;
-        sync_dir(fs, "").await?;
-    }
-    Ok(mark)
 }
 
 async fn other_files(fs: AnyFs, folders: Vec<String>) -> io::Result<BTreeMap<String, Bytes>> {

@@ -11,7 +11,7 @@ pub use guard::{keep_kafka_out, let_kafka_in};
 use super::format::bounds::BOUNDS_FILE;
 use super::format::checksum;
 use super::format::inventory::Inventory;
-use super::format::io::{LARGE_BYTES, read_at_most, read_small, read_text, remove_if_there, sync_dir};
+use super::format::io::{LARGE_BYTES, read_at_most, read_text, remove_if_there, sync_dir};
 use super::format::names::{CLEAN_FILE, Kind, LOCK_FILE, POINTS_FILE, is_log_folder, snapshot_path};
 use super::format::replace::replace;
 use super::format::swap::{Compacted, read_compacted, save_compacted};
@@ -74,12 +74,13 @@ async fn prepare_dir(fs: &AnyFs, is_compacted: &(dyn Fn(&str) -> bool + Sync)) -
     for folder in metadata.into_iter().chain([String::new()]) {
         remove_checksums(fs, &folder).await?;
     }
-    let shutdown = read_small(fs, CLEAN_FILE).await?;
+    let shutdown = super::close::read_mark(fs).await?;
     let epoch = shutdown.as_deref().and_then(kafka_shutdown_epoch);
     let journal = journal_files(fs).await?;
     // Kafka does not maintain these where there is only a metadata log, so they may be left from an earlier run of klamm.
-    let outdated = if partitions.is_empty() && epoch.is_none() { &[CLEAN_FILE, POINTS_FILE][..] } else { &[] };
-    remove_durably(fs, "", outdated.iter().chain(&[BOUNDS_FILE]).map(|name| (*name).to_owned()).chain(journal)).await?;
+    let is_outdated = partitions.is_empty() && epoch.is_none();
+    let outdated = [(is_outdated && shutdown.is_some()).then_some(CLEAN_FILE), is_outdated.then_some(POINTS_FILE), Some(BOUNDS_FILE)];
+    remove_durably(fs, "", outdated.into_iter().flatten().map(str::to_owned).chain(journal)).await?;
 
     let (points, cleaned) = (read_offsets(fs, POINTS_FILE).await?, read_offsets(fs, CLEANER_FILE).await?);
     let prepare = partitions.iter().map(|folder| {

@@ -108,7 +108,7 @@ fn a_burst_of_signals_is_one_request_to_stop() {
     node.address();
     // Two kinds, because the kernel would merge two pending signals of one kind.
     [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT].into_iter().for_each(|signal| node.signal(signal));
-    assert!(node.wait().success() && site.path("data/.kafka_cleanshutdown").exists(), "{}", node.output());
+    assert!(node.wait().success() && site.path("data/.kafka_cleanshutdown").is_file(), "{}", node.output());
 }
 
 /// What Testcontainers' `KafkaContainer` sets, runs and waits for, with ports of the test's own.

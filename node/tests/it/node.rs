@@ -293,13 +293,13 @@ async fn a_clean_stop_leaves_its_mark_and_the_next_start_takes_it() {
     let folder = Folder::new("clean");
     let mark = folder.path().join(CLEAN_FILE);
     let (node, address) = start(&folder, &[]).await;
-    assert!(!mark.exists());
+    assert!(!mark.is_file());
     let mut idle = TcpStream::connect(&address).await.expect("it listens");
     stop(node).await;
     assert!(std::fs::read_to_string(&mark).expect("the mark").contains("\"durability\":\"fsync\""));
     assert!(frame(&mut idle).await.is_none(), "an idle connection is closed");
     let (node, _) = start(&folder, &[]).await;
-    assert!(!mark.exists(), "a mark must not outlive a crash");
+    assert!(!mark.is_file(), "a mark must not outlive a crash");
     stop(node).await;
 }
 
@@ -335,5 +335,5 @@ async fn a_broker_that_finds_no_controller_in_time_ends_cleanly_and_says_so() {
     let mut node = launch(&folder, &options.collect::<Vec<_>>()).await;
     let Stopped::Failed(why) = node.stopped().await else { panic!("it ends as if all were well") };
     assert!(why.contains("initial.broker.registration.timeout.ms=300: no active controller was found"), "{why}");
-    assert!(folder.path().join(CLEAN_FILE).exists(), "nothing was lost");
+    assert!(folder.path().join(CLEAN_FILE).is_file(), "nothing was lost");
 }

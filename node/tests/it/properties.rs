@@ -229,7 +229,7 @@ fn sighup_is_a_clean_shutdown_except_under_nohup() {
             node.signal(Signal::TERM);
         }
         assert!(node.wait().success() && node.output().contains(&format!("received {cause}; shutting down")), "{}", node.output());
-        assert!(site.path("data/.kafka_cleanshutdown").exists());
+        assert!(site.path("data/.kafka_cleanshutdown").is_file());
     }
 }
 

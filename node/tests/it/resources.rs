@@ -324,7 +324,7 @@ async fn the_locks_of_kafka_and_klamm_exclude_each_other() {
         assert!(is_locked);
         let why = start_in(&dirs, &[]).await.expect_err("it is locked");
         assert!(why.contains(&format!("{}: another process holds its lock", dir.display())), "{why}");
-        assert!(dirs.iter().all(|dir| dir.join(CLEAN_FILE).exists()), "no directory was opened");
+        assert!(dirs.iter().all(|dir| dir.join(CLEAN_FILE).is_file()), "no directory was opened");
     }
 }
 

@@ -2,18 +2,23 @@
 
 use super::leftovers::{OLD_SUFFIX, SUFFIX, journal_files};
 use crate::store::format::io::sync_dir;
+use crate::store::format::names::CLEAN_FILE;
 use crate::sys::fs::{AnyFs, is_full};
 use std::io;
 
-/// An empty folder. An older release would overlook the journal; it takes this for one of its own journal files, cannot read it, and stops.
-const GUARD: &str = "journal-needs-a-newer-release.pending.tmp";
+/// Empty folders that stop an older release, which would overlook the journal. Each release reads the second as a file before it changes anything.
+/// The first tells the operator why that fails, and keeps Kafka from taking the second for a clean shutdown.
+const GUARDS: [&str; 2] = ["journal-needs-a-newer-release.pending.tmp", CLEAN_FILE];
 
 /// Keeps older releases from starting on the directory, and renames the journal files that they have left.
 pub(super) async fn claim(fs: &AnyFs) -> io::Result<()> {
-    match fs.create_dir(GUARD).await {
-        // A node must be able to start on a full disk.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists || is_full(&error) => {}
-        outcome => outcome?,
+    for guard in GUARDS {
+        match fs.create_dir(guard).await {
+            // A node must be able to start on a full disk.
+            Err(error) if is_full(&error) => break,
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            outcome => outcome?,
+        }
     }
     for name in journal_files(fs).await? {
         if let Some(stem) = name.strip_suffix(OLD_SUFFIX) {
@@ -24,13 +29,16 @@ pub(super) async fn claim(fs: &AnyFs) -> io::Result<()> {
     Ok(())
 }
 
-/// Lets older releases start on the directory, unless it still has a journal file.
-pub(crate) async fn admit_older_releases(fs: &AnyFs) -> io::Result<()> {
+/// Lets older releases start on the directory, unless it still has a journal file. Returns whether it did.
+pub(crate) async fn admit_older_releases(fs: &AnyFs) -> io::Result<bool> {
     if !journal_files(fs).await?.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
-    match fs.remove_dir(GUARD).await {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        outcome => outcome,
+    for guard in GUARDS.into_iter().rev() {
+        match fs.remove_dir(guard).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            outcome => outcome?,
+        }
     }
+    Ok(true)
 }
