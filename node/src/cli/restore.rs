@@ -5,7 +5,7 @@ use super::output::{Output, Table, outln, printable};
 use super::{Failure, configs, format, time};
 use crate::client::admin::Admin;
 use crate::clock::Clock;
-use crate::remote::restore::{Error, Options, Plan, Topic};
+use crate::remote::restore::{self, Error, Options, Plan, Topic};
 use crate::remote::{self, Bucket};
 use clap::Args;
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
@@ -104,14 +104,14 @@ impl Restore {
     }
 
     async fn restore(&self, bucket: &dyn Bucket, admin: &mut Admin, options: &Options) -> Result<(), Error> {
-        let mut plan = Plan::new(bucket, admin, &Clock::new(), options).await?;
+        let mut plan = restore::plan(bucket, admin, &Clock::new(), options).await?;
         plan.warnings.iter().for_each(|warning| eprintln!("klamm: warning: {}", printable(warning)));
         if !self.dry_run {
             // Draws on a terminal only.
             let style = ProgressStyle::with_template("{bar:40} {bytes}/{total_bytes} {bytes_per_sec} {eta}").expect("a valid template");
             let bar = ProgressBar::new(plan.pending_bytes()).with_style(style).with_finish(ProgressFinish::AndClear);
             bar.tick();
-            plan = plan.run(bucket, admin, &|bytes| bar.inc(bytes)).await.map_err(|mut error| {
+            plan = restore::run(plan, bucket, admin, options, &|bytes| bar.inc(bytes)).await.map_err(|mut error| {
                 error.lines.push("the restore is incomplete; run the command again to resume it".to_owned());
                 error
             })?;

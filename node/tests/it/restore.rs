@@ -4,7 +4,7 @@ use crate::process::{KLAMM, PLAIN, Process, Site};
 use klamm::client::admin::Admin;
 use klamm::clock::Clock;
 use klamm::remote::Bucket;
-use klamm::remote::restore::{Options, Plan};
+use klamm::remote::restore::{self, Options};
 use klamm_core::client::io::Address;
 use klamm_core::remote::{Inspection, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply};
 use rustix::process::Signal;
@@ -413,7 +413,7 @@ async fn a_running_source_may_delete_segments_and_the_store_may_fail() {
     let (host, port) = new.address.split_once(':').unwrap();
     let mut admin = Admin::new(vec![Address { host: host.to_owned(), port: port.parse().unwrap() }]);
     let faulty = FaultyBucket { root: bucket.path(""), operations: AtomicUsize::new(0) };
-    let plan = Plan::new(&faulty, &mut admin, &Clock::new(), &Options::default()).await.unwrap();
+    let plan = restore::plan(&faulty, &mut admin, &Clock::new(), &Options::default()).await.unwrap();
 
     old.produce("", "b\n");
     old.ok("group reset readers words --to 2");
@@ -423,7 +423,8 @@ async fn a_running_source_may_delete_segments_and_the_store_may_fail() {
     let first = segments.join(plan.topics[0].manifests[0].segments()[0].name.to_string());
     eventually(|| if first.exists() { Err(format!("{} exists", first.display())) } else { Ok(()) });
 
-    let restored = tokio::spawn(async move { plan.run(&faulty, &mut admin, &|_| {}).await }).await.unwrap().unwrap();
+    let restored =
+        tokio::spawn(async move { restore::run(plan, &faulty, &mut admin, &Options::default(), &|_| {}).await }).await.unwrap().unwrap();
     let manifest = &restored.topics[0].manifests[0];
     assert_eq!((manifest.start().0, manifest.end().0), (1, 2));
     assert_eq!(new.consume(""), "1:b\n");

@@ -9,6 +9,7 @@ use klamm_core::config::remote::{ID, ORIGIN, URL_CHECKSUM};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
+use klamm_core::remote::restore::{Existing, Positions};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
@@ -29,17 +30,6 @@ const NEW_PARTITIONS_MAX: i64 = 10_000;
 const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
 const LATEST: Timestamp = Timestamp(-1);
-
-/// A topic of the running cluster.
-#[derive(Debug)]
-pub(super) struct Existing {
-    pub(super) partitions: usize,
-    /// Its hidden configs, or why they cannot be read.
-    pub(super) hidden: Result<Properties, String>,
-}
-
-/// The offsets and metadata of one group.
-pub(super) type Positions = SortedMap<TopicPartition, (Offset, String)>;
 
 /// The effective configs of a new topic, or why it was refused.
 type Created = Result<Properties, String>;

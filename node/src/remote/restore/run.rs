@@ -1,68 +1,64 @@
 //! Carries out a plan.
 
 use super::cluster::{Cluster, POLL_INTERVAL};
+use super::plan::create_topics;
 use super::store::{Store, in_parallel};
-use super::verify::{RELOADS_MAX, TOO_FAST, describe_loss};
-use super::{Error, Plan, Topic};
+use super::verify::{RELOADS_MAX, TOO_FAST};
+use super::{Error, Options, Plan, Topic};
 use crate::client::admin::Admin;
 use crate::remote::Bucket;
 use klamm_core::collections::SortedSet;
 use klamm_core::remote::layout::{self, PartitionDir, SegmentName};
+use klamm_core::remote::restore::describe_loss;
 use klamm_core::remote::{Manifest, RemoteFault, RemoteSegment};
 use tokio::time::Instant;
 
 /// Called with the size of each segment that has been copied, or was there already.
 type Progress<'a> = &'a (dyn Fn(u64) + Sync);
 
-impl Plan {
-    /// Restores the topics. Returns the plan with the manifests that were copied, which are newer if the source has deleted segments meanwhile.
-    ///
-    /// # Errors
-    /// A step has failed. A new plan continues from there.
-    pub async fn run(mut self, bucket: &dyn Bucket, admin: &mut Admin, progress: Progress<'_>) -> Result<Self, Error> {
-        let (store, mut cluster) = (Store::new(bucket), Cluster { admin, timeout: self.timeout });
-        self.create_topics(&mut cluster, false).await?;
-        let existing = cluster.topics(&self.missing_topics()).await?;
-        self.adopt(&existing)?;
-        self.await_catalog(&store, cluster.deadline()).await?;
-        for (group, positions) in &self.groups {
-            cluster.commit(group, positions).await?;
-        }
-        for (group, starts) in &self.share_groups {
-            cluster.start_share_group(group, starts).await?;
-        }
-        let (pending, topics, mut problems) = (self.pending(), &self.topics, Vec::new());
-        let copied = in_parallel(pending.len(), |at| copy(&store, &topics[pending[at].0], pending[at].1, progress)).await?;
-        for ((topic, at), copied) in pending.into_iter().zip(copied) {
-            let topic = &mut self.topics[topic];
-            match copied {
-                Ok((manifest, lost)) => {
-                    (topic.manifests[at], topic.done[at]) = (manifest, true);
-                    self.shortfalls.extend(lost.iter().map(|what| format!("{}: {what}", topic.partition(at))));
-                }
-                Err(why) => problems.push(format!("cannot restore {}: {why}", topic.partition(at))),
-            }
-        }
-        Error::unless_empty(problems)?;
-        let restored = self.topics.iter().flat_map(|topic| (0..topic.done.len()).map(|at| topic.partition(at))).collect();
-        cluster.await_leaders(restored).await?;
-        Ok(self)
+/// Restores the topics. Returns the plan with the manifests that were copied, which are newer if the source has deleted segments meanwhile.
+///
+/// # Errors
+/// A step has failed. A new plan continues from there.
+pub async fn run(mut plan: Plan, bucket: &dyn Bucket, admin: &mut Admin, options: &Options, progress: Progress<'_>) -> Result<Plan, Error> {
+    let (store, mut cluster) = (Store::new(bucket), Cluster { admin, timeout: options.timeout });
+    create_topics(&plan, &mut cluster, false).await?;
+    let existing = cluster.topics(&plan.missing_topics()).await?;
+    plan.adopt(&existing)?;
+    await_catalog(&plan, &store, cluster.deadline()).await?;
+    for (group, positions) in &plan.groups {
+        cluster.commit(group, positions).await?;
     }
+    for (group, starts) in &plan.share_groups {
+        cluster.start_share_group(group, starts).await?;
+    }
+    let (pending, topics, mut problems) = (plan.pending(), &plan.topics, Vec::new());
+    let copied = in_parallel(pending.len(), |at| copy(&store, &topics[pending[at].0], pending[at].1, progress)).await?;
+    for ((topic, at), copied) in pending.into_iter().zip(copied) {
+        match copied {
+            Ok((manifest, lost)) => plan.on_copied((topic, at), manifest, &lost),
+            Err(why) => problems.push(format!("cannot restore {}: {why}", plan.topics[topic].partition(at))),
+        }
+    }
+    Error::unless_empty(problems)?;
+    let restored = plan.topics.iter().flat_map(|topic| (0..topic.manifests.len()).map(|at| topic.partition(at))).collect();
+    cluster.await_leaders(restored).await?;
+    Ok(plan)
+}
 
-    /// The cluster's own catalog shows that it uses this bucket. Its URL may be spelled differently.
-    async fn await_catalog(&self, store: &Store<'_>, deadline: Instant) -> Result<(), String> {
-        let Some(owner) = self.topics.iter().find_map(|topic| Some(topic.target?.id.owner())) else { return Ok(()) };
-        while layout::newest(&store.list(&layout::catalog_dir(owner)).await?).next().is_none() {
-            if Instant::now() >= deadline {
-                return Err(format!(
-                    "the cluster has not written its folder {owner} to this bucket; check that its `remote.log.storage.url` names the \
+/// The cluster's own catalog shows that it uses this bucket. Its URL may be spelled differently.
+async fn await_catalog(plan: &Plan, store: &Store<'_>, deadline: Instant) -> Result<(), String> {
+    let Some(owner) = plan.topics.iter().find_map(|topic| Some(topic.target?.id.owner())) else { return Ok(()) };
+    while layout::newest(&store.list(&layout::catalog_dir(owner)).await?).next().is_none() {
+        if Instant::now() >= deadline {
+            return Err(format!(
+                "the cluster has not written its folder {owner} to this bucket; check that its `remote.log.storage.url` names the \
                      same bucket and prefix, and check the brokers' logs"
-                ));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            ));
         }
-        Ok(())
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+    Ok(())
 }
 
 /// A restored manifest, and the segments that were missing.

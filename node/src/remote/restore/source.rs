@@ -3,20 +3,14 @@
 use super::Error;
 use super::store::{Store, in_parallel};
 use klamm_core::config::remote::Owner;
+use klamm_core::remote::restore::{check_source, choose_source};
 use klamm_core::remote::{Catalog, Generation, GroupOffset, SharedTopic, Uploaded, layout};
 use klamm_core::time::Timestamp;
 
-const OWN_COPY: &str =
-    "To restore from a backup of the cluster's own folder, copy that into its bucket under another name of 16 hexadecimal digits";
-
-/// The cluster that `from` names, or else the only one besides `own`. One with tiered topics is preferred to those without.
+/// The cluster that `from` names, or else the only one besides `own`.
 pub(super) async fn find(store: &Store<'_>, from: Option<Owner>, own: Option<Owner>) -> Result<(Owner, Catalog), Error> {
     if let Some(from) = from {
-        if Some(from) == own {
-            return Err(
-                format!("{from} is the folder of the running cluster itself; name that of another one with --from. {OWN_COPY}").into()
-            );
-        }
+        check_source(from, own)?;
         if let Some(catalog) = catalog(store, from).await?? {
             return Ok((from, catalog));
         }
@@ -26,20 +20,7 @@ pub(super) async fn find(store: &Store<'_>, from: Option<Owner>, own: Option<Own
         let Some(owner) = Owner::parse(&name).filter(|owner| Some(*owner) != own) else { continue };
         found.extend(catalog(store, owner).await.flatten().transpose().map(|catalog| (owner, catalog)));
     }
-    let may_have_records = |(_, catalog): &(Owner, Result<Catalog, String>)| catalog.as_ref().map_or(true, |it| tiered_topics(it) > 0);
-    if from.is_none() && found.iter().any(may_have_records) {
-        found.retain(may_have_records);
-    }
-    let heading = match (from, &found[..]) {
-        (None, [(owner, catalog)]) => return Ok((*owner, catalog.clone()?)),
-        (_, []) if own.is_some() => format!("the bucket holds no other klamm cluster; check its URL, including the prefix. {OWN_COPY}"),
-        (_, []) => "the bucket holds no other klamm cluster; check its URL, including the prefix. The objects of a Kafka plugin cannot be \
-                    restored"
-            .to_owned(),
-        (None, _) => "the bucket holds several clusters; choose one with --from:".to_owned(),
-        (Some(from), _) => format!("the bucket has no catalog in {from}; choose one of these with --from:"),
-    };
-    Err(Error { lines: [heading].into_iter().chain(found.iter().map(|(owner, catalog)| describe(*owner, catalog))).collect() })
+    choose_source(found, from, own, time)
 }
 
 /// The folder may be a copy of the one that its objects name.
@@ -47,20 +28,6 @@ async fn catalog(store: &Store<'_>, owner: Owner) -> Result<Result<Option<Catalo
     let mut catalog = store.newest(&layout::catalog_dir(owner), Catalog::decode).await?;
     catalog.iter_mut().flatten().flat_map(|it| &mut it.topics).flat_map(|it| &mut it.remote).for_each(|id| *id = id.within(owner));
     Ok(catalog)
-}
-
-fn tiered_topics(catalog: &Catalog) -> usize {
-    catalog.topics.iter().filter(|topic| topic.remote.is_some()).count()
-}
-
-fn describe(owner: Owner, catalog: &Result<Catalog, String>) -> String {
-    match catalog {
-        Ok(it) => {
-            let copy = it.restored_from.map(|source| format!(", restored from {source}")).unwrap_or_default();
-            format!("  {owner}  cluster id {}, {} tiered topic(s), catalog of {}{copy}", it.cluster, tiered_topics(it), time(it.time))
-        }
-        Err(why) => format!("  {owner}  {why}"),
-    }
 }
 
 /// RFC 3339, or milliseconds in a build without the calendar library.

@@ -81,7 +81,10 @@ async fn restore_until_done(bucket: &dyn klamm::remote::Bucket, clock: &Clock, m
     let mut failure = String::new();
     for attempt in 0..ATTEMPTS {
         let (mut admin, limit) = (admin(), if attempt < 3 { rng.random_range(0..3 * SECOND) } else { 600 * SECOND });
-        let run = async { restore::Plan::new(bucket, &mut admin, clock, &options).await?.run(bucket, &mut admin, &|_| {}).await };
+        let run = async {
+            let plan = restore::plan(bucket, &mut admin, clock, &options).await?;
+            restore::run(plan, bucket, &mut admin, &options, &|_| {}).await
+        };
         match timeout(Duration::from_nanos(limit), run).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(why)) => failure = why.to_string(),
