@@ -5,7 +5,9 @@
 //! unreadable, if `min.insync.replicas` others have reported. A repaired log yields to one that may be complete.
 //!
 //! A member of the ELR that has crashed may be running on an old copy of its disk. It is elected once a second member has reported, and only if its
-//! log is the longer one. A follower that has committed records which its leader lacks reports that too (docs/adr/0027).
+//! log is the longer one. If no other member has a readable log, one of the last known ELR takes that part.
+//!
+//! A follower that has committed records which its leader lacks reports that too (docs/adr/0027).
 
 use super::draft::Draft;
 use super::features::LOG_END_REPORTS;
@@ -89,8 +91,7 @@ impl LogEnds {
                     draft.replace_leader(id, report.broker);
                     elected.push(*report);
                 }
-            } else if self.can_verify_elr(image, id, state) {
-                let members = state.elr.clone();
+            } else if let Some(members) = self.comparable(image, id, state) {
                 elected.extend(self.elect_longest(&mut draft, id, &members, true));
             } else if self.are_complete(image, id, state, min_isr) {
                 let replicas = state.replicas.clone();
@@ -107,12 +108,28 @@ impl LogEnds {
         reports.any(|end| end.is_current(image) && end.conflict == Some(Conflict::Forked))
     }
 
-    /// Whether two members of the ELR have reported, or one has and the logs of all others are offline.
-    fn can_verify_elr(&self, image: &Image, id: PartitionId, state: &Partition) -> bool {
-        let readable = self.candidates(image, id).filter(|end| state.elr.contains(&end.broker)).count();
-        let is_offline = |end: &LogEnd| end.is_current(image) && end.offset == Offset::UNKNOWN;
-        let offline = state.elr.iter().filter(|member| self.0.get(&(id, **member)).is_some_and(is_offline)).count();
-        state.isr.is_empty() && (readable >= 2 || (readable == 1 && offline + 1 == state.elr.len()))
+    /// The replicas to elect from, once a member of the ELR has a second log to be compared with, or cannot get one.
+    fn comparable(&self, image: &Image, id: PartitionId, state: &Partition) -> Option<Vec<BrokerId>> {
+        let reported = |members: &[BrokerId]| self.candidates(image, id).filter(|end| members.contains(&end.broker)).collect::<Vec<_>>();
+        let only = match reported(&state.elr)[..] {
+            _ if !state.isr.is_empty() => return None,
+            [] => return None,
+            [only] => only,
+            _ => return Some(state.elr.clone()),
+        };
+        let is_offline = |member: &BrokerId| self.is_offline(image, id, *member);
+        if !state.elr.iter().filter(|member| **member != only.broker).all(is_offline) {
+            return None;
+        }
+        let peers: Vec<BrokerId> = state.peers_of(only.broker).collect();
+        let former = reported(&peers);
+        let is_complete = !former.is_empty() || peers.iter().all(|peer| is_offline(peer) || !image.brokers().contains_key(peer));
+        let is_longer = |end: &&LogEnd| end.defect.is_none() && (end.last_epoch, end.offset) > (only.last_epoch, only.offset);
+        is_complete.then(|| former.iter().filter(is_longer).chain([&only]).map(|end| end.broker).collect())
+    }
+
+    fn is_offline(&self, image: &Image, id: PartitionId, broker: BrokerId) -> bool {
+        self.0.get(&(id, broker)).is_some_and(|end| end.is_current(image) && end.offset == Offset::UNKNOWN)
     }
 
     /// Whether no replica is eligible, and the reports suffice to choose one.
@@ -122,8 +139,7 @@ impl LogEnds {
         let can_be_spared = |member: &BrokerId| {
             // An operator has given up a broker that is not registered.
             let Some(broker) = image.brokers().get(member) else { return true };
-            let is_offline = self.0.get(&(id, *member)).is_some_and(|end| end.is_current(image) && end.offset == Offset::UNKNOWN);
-            is_offline && broker.is_active() && reported.len() >= state.min_isr(min_isr)
+            self.is_offline(image, id, *member) && broker.is_active() && reported.len() >= state.min_isr(min_isr)
         };
         state.isr.is_empty()
             && state.elr.is_empty()

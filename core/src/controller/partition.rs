@@ -89,7 +89,7 @@ impl Partition {
     #[must_use]
     pub fn can_spare(&self, broker: BrokerId, brokers: &BTreeMap<BrokerId, Registration>) -> bool {
         let others = || self.isr.iter().chain(&self.elr).filter(|member| **member != broker && self.can_lead(**member, brokers));
-        let awaits_peer = |member: &BrokerId| self.unverified.contains(member) && self.elr.iter().any(|it| it != member && *it != broker);
+        let awaits_peer = |member: &BrokerId| self.unverified.contains(member) && self.peers_of(*member).any(|it| it != broker);
         !others().all(awaits_peer) || others().count() >= 2
     }
 
@@ -100,10 +100,15 @@ impl Partition {
         holds && brokers.get(&broker).is_some_and(|known| known.may_lead(self.directory(broker)))
     }
 
-    /// Whether `broker` can be elected from the ELR only once its log has been compared with that of another member.
+    /// Whether `broker` can be elected from the ELR only once its log has been compared with that of another member, or of a former one.
     #[must_use]
     pub fn needs_comparison(&self, broker: BrokerId) -> bool {
-        self.unverified.contains(&broker) && self.elr.iter().any(|member| *member != broker)
+        self.unverified.contains(&broker) && self.peers_of(broker).next().is_some()
+    }
+
+    /// The other replicas outside the ISR without which nothing was committed.
+    pub(super) fn peers_of(&self, broker: BrokerId) -> impl Iterator<Item = BrokerId> {
+        self.elr.iter().chain(&self.last_known_elr).copied().filter(move |member| *member != broker)
     }
 
     /// Whether records could not be acknowledged without the replica on `broker`, while another one is on its way back already. `min`: what is

@@ -216,3 +216,20 @@ fn a_crashed_replica_is_not_elected_because_the_longer_log_is_down_again() {
     c.beat(1);
     assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 5)]), [Some(1)]);
 }
+
+#[test]
+fn a_crashed_replica_is_compared_with_one_that_has_left_the_elr() {
+    let corrupt = Some(LogDefect::Corrupt);
+    for (offset, defect, leader) in [(9, None, 1), (5, None, 2), (3, None, 2), (9, corrupt, 2), (-1, None, 2)] {
+        let (mut c, mut ends) = (Cluster::empty(), LogEnds::default());
+        (1..=2).for_each(|id| start_uncleanly(&mut c, id, 1));
+        let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
+        [2, 1].into_iter().for_each(|id| c.fence(id));
+        start_uncleanly(&mut c, 1, 2);
+        c.register(&BrokerRegistrationRequest { klamm_has_crashed: true, ..registration(2, 2, c.broker(2).epoch) });
+        c.beat(2);
+        assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 5)]), [None]);
+        let end = LogEnd { defect, ..log_end(&c, t, (1, 0, offset)) };
+        assert_eq!(report(&mut c, &mut ends, end), Some(leader), "{offset} {defect:?}");
+    }
+}
