@@ -284,6 +284,7 @@ pub(crate) mod tests {
             unverified: ids(&[]),
             forced_epoch: LeaderEpoch(-1),
             unverified_epoch: LeaderEpoch(-1),
+            tiered_start: Default::default(),
         }
     }
 

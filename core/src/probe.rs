@@ -591,6 +591,8 @@ mutants! {
     ManifestNotRebuilt = "manifest-not-rebuilt",
     /// A full bucket stays full, because no segment is deleted before a manifest is written.
     DeletionAwaitsWrite = "deletion-awaits-write",
+    /// A new leader ignores the log start offset that the metadata has for a tiered partition.
+    RecordedStartIgnored = "recorded-start-ignored",
     /// Segments that no manifest lists are never deleted.
     OrphansStay = "orphans-stay",
     /// The objects of a deleted topic stay in the bucket.

@@ -83,6 +83,7 @@ impl Broker {
                 self.groups.run(cx, metadata.image(), replicas, |groups, now| groups.topic_deleted(now, &name, id))
             }
             ReplicaEvent::DiskSpaceRecovered => self.lifecycle.on_disk_space_recovered(cx),
+            ReplicaEvent::TieredStartRequested => self.lifecycle.heartbeat_now(cx),
             ReplicaEvent::MetadataLog(event) => metadata.on_log_event(cx, replicas, event),
             ReplicaEvent::TimeFound { ticket, outcome } => self.route_stored(ticket, outcome.map(Stored::Found)),
         }

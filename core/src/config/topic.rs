@@ -234,6 +234,8 @@ pub struct TopicConfig {
     pub max_message_bytes: u32,
     /// How far a record's time may lie ahead of the clock, in ms.
     pub timestamp_after_max_ms: i64,
+    /// Its limits are `local.retention.*`. They delete no record, so a timestamp in the future does not delay them.
+    pub is_local_tier: bool,
     /// How far a record's time may lie behind the clock, in ms.
     pub timestamp_before_max_ms: i64,
     /// Whose time records have.
@@ -289,6 +291,7 @@ impl TopicConfig {
             index_interval_bytes: size("index.interval.bytes"),
             max_message_bytes: size("max.message.bytes"),
             timestamp_after_max_ms: long("message.timestamp.after.max.ms"),
+            is_local_tier: false,
             timestamp_before_max_ms: long("message.timestamp.before.max.ms"),
             timestamp_type: timestamp_type(own, layers),
             max_compaction_lag_ms: long("max.compaction.lag.ms"),

@@ -3,6 +3,7 @@
 use super::draft::directory;
 use super::image::{Contradiction, Registration, refuse};
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
+use crate::wire::api::broker_heartbeat::KlammTieredStart;
 use crate::wire::records::metadata::{PartitionChangeRecord, PartitionRecord};
 use std::collections::BTreeMap;
 
@@ -37,6 +38,8 @@ pub struct Partition {
     pub forced_epoch: LeaderEpoch,
     /// The first leader epoch, since all replicas were last in sync, whose leader was elected after a crash with no other log to compare, or -1.
     pub unverified_epoch: LeaderEpoch,
+    /// The log start offset, if the partition is tiered. Its folder is 0 until a leader has reported one.
+    pub tiered_start: KlammTieredStart,
 }
 
 impl Partition {
@@ -56,6 +59,7 @@ impl Partition {
             unverified: record.klamm_unverified.clone(),
             forced_epoch: record.klamm_forced_epoch,
             unverified_epoch: record.klamm_unverified_epoch,
+            tiered_start: record.klamm_tiered_start.clone(),
         }
     }
 
@@ -146,6 +150,9 @@ impl Partition {
         if record.leader.0 != -2 {
             next.leader = Some(record.leader).filter(|leader| leader.0 >= 0);
             next.leader_epoch = LeaderEpoch(self.leader_epoch.0 + 1);
+        }
+        if record.klamm_tiered_start.folder != 0 {
+            next.tiered_start.clone_from(&record.klamm_tiered_start);
         }
         if record.klamm_is_forced {
             next.forced_epoch = next.leader_epoch;

@@ -201,5 +201,6 @@ fn partition_record(topic: &Topic, index: PartitionIndex, partition: &super::ima
         klamm_unverified: partition.unverified.clone(),
         klamm_forced_epoch: partition.forced_epoch,
         klamm_unverified_epoch: partition.unverified_epoch,
+        klamm_tiered_start: partition.tiered_start.clone(),
     }
 }

@@ -9,7 +9,9 @@ use crate::config::remote::{self, GENERATIONS, ID, ORIGIN, Origin, Owner, Remote
 use crate::config::{Layers, Properties, topic};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
+use crate::partition::PartitionId;
 use crate::remote::generation::Generations;
+use crate::wire::api::broker_heartbeat::{KlammStartRequest, KlammTieredStart};
 use crate::wire::records::metadata::{ConfigRecord, PartitionChangeRecord};
 use rand::RngExt as _;
 
@@ -70,6 +72,25 @@ impl Image {
     pub(crate) fn close_remote_series(&self) -> Option<Record> {
         let last = self.last_remote_id().filter(|last| self.closed_at(*last).is_none())?;
         Some(record(Resource::all_brokers(), &last.closing_key(), Some(last.number.to_string())))
+    }
+
+    /// The log start offset of a tiered partition, if one is recorded for its current folder.
+    #[must_use]
+    pub fn tiered_start(&self, id: PartitionId) -> Option<&KlammTieredStart> {
+        let folder = self.remote_id(&self.topic_by_id(id.topic)?.name)?.number.cast_signed();
+        Some(&self.partition(id)?.tiered_start).filter(|start| start.folder == folder)
+    }
+
+    /// The record of a log start offset that `broker` asks for, unless the request is outdated. Only a later leader may lower it (docs/adr/0035).
+    pub(crate) fn record_tiered_start(&self, broker: BrokerId, request: &KlammStartRequest) -> Option<Record> {
+        let KlammStartRequest { topic_id, partition_index, start } = request.clone();
+        let state = self.partition(PartitionId { topic: topic_id, index: partition_index })?;
+        let (folder, before) = (self.remote_id(&self.topic_by_id(topic_id)?.name)?.number.cast_signed(), &state.tiered_start);
+        let is_current = (Some(broker), start.leader_epoch, start.folder) == (state.leader, state.leader_epoch, folder);
+        let is_newer = (start.folder, start.leader_epoch, start.offset, start.has_manifest)
+            > (before.folder, before.leader_epoch, before.offset, before.has_manifest);
+        let change = PartitionChangeRecord { partition_id: partition_index, topic_id, klamm_tiered_start: start, ..Default::default() };
+        (is_current && is_newer && change.klamm_tiered_start.offset.0 >= 0).then_some(Record::PartitionChange(change))
     }
 
     /// Whether a broker with these features could serve the tiered topics. A cluster can change its bucket's URL only while all brokers are down.

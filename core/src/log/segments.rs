@@ -179,7 +179,8 @@ impl Segments {
     fn is_aged(&self, at: usize, config: &TopicConfig, wall: Timestamp) -> bool {
         let Some(written) = self.write_time(at) else { return false };
         let newest = self.all[at].max_timestamp;
-        has_expired(config, if newest == Timestamp::NONE { written } else { newest }, written, wall)
+        let goes_by_append = newest == Timestamp::NONE || (config.is_local_tier && newest > written);
+        has_expired(config, if goes_by_append { written } else { newest }, written, wall)
     }
 
     /// Whether the active segment began without a timestamp more than `segment.ms` ago. [`Segment::must_roll`] cannot tell its age.

@@ -158,6 +158,10 @@ impl Manifest {
         Self { header: Header { is_provisional: true, ..empty.header }, ..empty }
     }
 
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.header.is_provisional
+    }
+
     /// Ends the provisional state, with the next commit also in the bucket.
     pub(crate) fn confirm(&mut self) {
         self.header.is_provisional = false;

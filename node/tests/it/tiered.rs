@@ -1,12 +1,18 @@
 //! Tiered storage in a real process, with a folder as its bucket. `.ci/checks/tiered.py` has a real S3 server.
 
+mod brokers;
 mod commands;
+mod cost;
 mod damage;
+mod log_start;
 mod lost_replicas;
 mod mishaps;
+mod mock;
 mod ownership;
 mod read_ahead;
 mod settings;
+mod store_restores;
+mod stores;
 
 use crate::lag::http_ask;
 use crate::node::ask;
@@ -64,7 +70,7 @@ impl Tiered {
         let mut node = site.serve();
         let tiered = Self { address: node.address(), node, site, terminal: Site::new(&format!("{name}-terminal"), "") };
         tiered.run("topic create t -P 1 -c remote.storage.enable=true -c local.retention.bytes=0").expect("it can be tiered");
-        tiered.until("the leader has its manifest", || tiered.offset(EARLIEST) == Some(0));
+        tiered.until("the partition has a leader", || tiered.offset(EARLIEST) == Some(0));
         tiered
     }
 

@@ -18,6 +18,7 @@ use klamm_core::partition::{Partition, PartitionId};
 use klamm_core::remote::layout::{self, PartitionDir, SegmentName};
 use klamm_core::remote::{Catalog, Generation, GroupOffset, LoadStep, Manifest, ManifestLoader, RemoteSegment};
 use klamm_core::time::Timestamp;
+use klamm_core::wire::api::broker_heartbeat::KlammTieredStart;
 use klamm_core::wire::batch::Batch;
 use std::ops::Range;
 
@@ -119,10 +120,10 @@ impl Oracle {
     pub(crate) fn follow_bucket(&mut self, plan: &Plan, uploaded: Uploaded) {
         plan.tiering.iter().for_each(|_| uploaded.add_bucket());
         let bucket = |knobs: TieringKnobs| {
-            // Nobody else frees space, and a rebuilt manifest may bring back the deleted records of its first segment.
+            // Nobody else frees space.
             let expires = plan.trim.is_some_and(|trim| matches!(trim.retention, Some(Retention::Ms(_))));
             let mut objects = Objects::default();
-            objects.damages_manifest_at = knobs.damaged_at.filter(|_| !knobs.damages_segment() && plan.trim.is_none());
+            objects.damages_manifest_at = knobs.damaged_at.filter(|_| !knobs.damages_segment());
             Bucket::new(plan.seed, TieringKnobs { full_at: knobs.full_at.filter(|_| expires), ..knobs }, objects)
         };
         let tiers = |knobs: TieringKnobs| Tiers {
@@ -166,24 +167,38 @@ impl Oracle {
         self.tiers.iter_mut().for_each(|tiers| tiers.wall = tiers.wall.max(wall));
     }
 
-    /// A replica of a topic that was always tiered lacks only what is uploaded.
+    /// The log start offset that the metadata has for the partition's current folder.
+    fn recorded_start(&self, id: PartitionId) -> Offset {
+        self.newest.1.tiered_start(id).map_or(Offset::ZERO, |start| start.offset)
+    }
+
+    /// The log start offset in the metadata only rises, and only as far as retention or DeleteRecords allows.
+    pub(super) fn see_recorded_start(&self, topic: &str, id: PartitionId, before: &KlammTieredStart, after: &KlammTieredStart) -> Verdict {
+        let Some(tiers) = self.tiers.as_ref().filter(|_| before != after && !self.may_lose(&self.newest.1, id)) else { return Ok(()) };
+        if before.folder == after.folder && (after.offset < before.offset || (before.has_manifest && !after.has_manifest)) {
+            return Err(format!("the recorded log start went back from [{before:?}] to [{after:?}]"));
+        }
+        let requested = tiers.deletions.get(&(topic.to_owned(), id.index)).copied().unwrap_or_default();
+        let from = before.offset.max(requested);
+        if after.offset > from && !self.is_expired(tiers, id, from..after.offset) {
+            return Err(format!("the recorded log start moved to {}, which neither retention nor DeleteRecords allows", after.offset));
+        }
+        Ok(())
+    }
+
+    /// A replica of a topic that was always tiered lacks only what is uploaded or deleted.
     pub(super) fn see_local_start(&self, view: View<'_>, partition: &Partition, start: Offset) -> Verdict {
         let is_current = self.tiers.is_some() && self.newest.1.topic_by_id(partition.id.topic).is_some();
         let is_tiered = || view.image().properties(&Resource::topic(&partition.topic)).get(ORIGIN) == Some(&Origin::Created.to_string());
         let end = self.uploaded(partition.id);
-        let expired = self.tiers.as_ref().filter(|tiers| is_current && start > end && self.is_expired(tiers, partition.id, end..start));
-        if let Some(tiers) = expired {
-            // A fetch of these records waits for the next manifest, like one of uploaded records.
-            tiers.uploaded.raise(&partition.topic, partition.id.index, start);
-        } else if is_current && start > end && is_tiered() && !self.may_lose(&self.newest.1, partition.id) {
+        let recorded = self.recorded_start(partition.id);
+        if is_current && start > end.max(recorded) && is_tiered() && !self.may_lose(&self.newest.1, partition.id) {
             return Err(format!("the local log starts at {start}, but the bucket has only the records below {end}"));
         }
         let mut folders = self.tiers.iter().flat_map(|tiers| tiers.folders.iter());
         let is_live = |remote: RemoteTopicId| view.image().remote_id(&partition.topic) == Some(remote);
         let damaged = folders.find_map(|((remote, _), folder)| {
-            let from = |segment: &RemoteSegment| segment.base.max(folder.manifest.start());
-            let has_expired = |it: &RemoteSegment| self.tiers.iter().any(|tiers| self.is_expired(tiers, folder.id, from(it)..start));
-            let is_lost = |segment: &RemoteSegment| start > from(segment) && !has_expired(segment);
+            let is_lost = |segment: &RemoteSegment| start.min(segment.end) > segment.base.max(recorded);
             folder.damaged.filter(|segment| folder.id == partition.id && is_live(*remote) && is_lost(segment))
         });
         if let Some(segment) = damaged {
@@ -225,7 +240,7 @@ impl Oracle {
         let verdict = match change {
             Change::Created if kind == "manifests" => self.see_manifest(tiers, objects, &topic, folder),
             Change::Replaced => Err(format!("an object was overwritten [{key}]")),
-            Change::Deleted if is_needed && !self.frees_space(tiers, objects, &topic, folder, name) => {
+            Change::Deleted if is_needed && !self.frees_space(tiers, objects, folder, name) => {
                 Err(format!("an object was deleted that the newest manifest needs [{key}]"))
             }
             Change::Created | Change::Deleted => Ok(()),
@@ -233,12 +248,11 @@ impl Oracle {
         verdict.map_err(|what| format!("{topic}-{}: {what}", folder.1))
     }
 
-    /// Whether a listed segment may go because the bucket seems full, and retention or DeleteRecords has passed it.
-    fn frees_space(&self, tiers: &Tiers, objects: &Objects, topic: &str, key: (RemoteTopicId, PartitionIndex), name: &str) -> bool {
+    /// Whether a listed segment may go because the bucket seems full, and the log start offset has passed it.
+    fn frees_space(&self, tiers: &Tiers, objects: &Objects, key: (RemoteTopicId, PartitionIndex), name: &str) -> bool {
         let Folder { id, manifest, .. } = &tiers.folders[&key];
-        let from = tiers.deletions.get(&(topic.to_owned(), key.1)).copied().unwrap_or_default().max(manifest.start());
         let segment = manifest.segments().iter().find(|segment| Some(segment.name) == SegmentName::parse(name));
-        let is_deleted = |segment: &RemoteSegment| segment.end <= from || self.is_expired(tiers, *id, from..segment.end);
+        let is_deleted = |segment: &RemoteSegment| segment.end <= self.recorded_start(*id);
         objects.refusals(&PartitionDir::new(key.0, key.1).manifests()) >= REFUSALS
             && segment.is_some_and(|segment| self.may_lose(&self.newest.1, *id) || is_deleted(segment))
     }
@@ -276,7 +290,7 @@ impl Oracle {
         let mut next = None;
         for segment in manifest.segments() {
             let expected = next.replace(segment.end).unwrap_or(manifest.start().min(segment.base));
-            if segment.base < expected || (segment.base > expected && !may_lose && !self.is_expired(tiers, id, expected..segment.base)) {
+            if segment.base < expected || (segment.base > expected && !may_lose) {
                 return Err(format!("a segment begins at offset {}, but the records before it end at {expected}", segment.base));
             }
             // The swap has ended before a listing could reveal it.

@@ -799,6 +799,9 @@ impl Oracle {
                     return Err(words("the partition was created with fewer replicas than the topic's other partitions".to_owned()));
                 }
                 former.map_or(Ok(()), |former| invariant::succession(former, decided)).map_err(words)?;
+                former
+                    .map_or(Ok(()), |it| self.see_recorded_start(&topic.name, id, &it.tiered_start, &decided.tiered_start))
+                    .map_err(words)?;
                 if is_min_unchanged {
                     self.check_written_off((&before, image), &topic.name, id).map_err(words)?;
                 }

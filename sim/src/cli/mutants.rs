@@ -203,7 +203,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::DemotionBelowMin | M::FetcherAwaitsStall | M::UnwrittenCountsAsLag => Profile::Stalls,
         M::UnreachableLeaderStays | M::OneReportDemotes => Profile::Timeouts,
         M::DivergedForEver => Profile::Unclean,
-        M::RemoteBytesCountedTwice | M::FailedUploadsCount | M::ObjectsDeletedEarly => Profile::TieredRetention,
+        M::RemoteBytesCountedTwice | M::FailedUploadsCount | M::ObjectsDeletedEarly | M::RecordedStartIgnored => Profile::TieredRetention,
         M::RemoteStartReset | M::LocalDeletedUntracked | M::RemoteDivergenceIgnored | M::RemoteSegmentsOverlap => Profile::Tiering,
         M::IdleTailNotUploaded | M::RemoteExceedsLimit | M::RemoteAbortsFromLocal | M::CommitNotRetried => Profile::Tiering,
         M::FailedCommitTrusted | M::UploadPastLso | M::RemoteChecksumIgnored | M::OrphanCheckTakesUploads => Profile::Tiering,

@@ -86,7 +86,7 @@ pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
 }
 
 impl TieringKnobs {
-    /// Whether the next segment that is committed is damaged. Otherwise it is the next manifest that is read, unless the run deletes records.
+    /// Whether the next segment that is committed is damaged. Otherwise it is the next manifest that is read.
     #[must_use]
     pub fn damages_segment(self) -> bool {
         !self.skips_uploaded && self.damaged_at.is_some_and(|at| at % 2 == 0)

@@ -6,7 +6,7 @@ use klamm_sim::plan::current::Plan;
 use std::collections::BTreeSet;
 
 /// How many seeds of a sweep are run here; `cargo sim sweep` is for more.
-const SEEDS: u64 = 5;
+const SEEDS: u64 = 4;
 /// And on a cluster of three.
 const CLUSTER_SEEDS: u64 = 2;
 

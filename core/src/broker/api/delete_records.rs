@@ -49,8 +49,8 @@ impl PendingDelete {
         self.waits.is_empty()
     }
 
-    /// Whether the last partition is tiered and still waits. Each manifest wakes the request, so checking all partitions each time would be quadratic.
-    fn awaits_last_manifest(&self, image: &Image, replicas: &ReplicaManager) -> bool {
+    /// Whether the last partition is tiered and still waits. Each recorded start wakes the request, so checking all partitions each time would be quadratic.
+    fn awaits_last_start(&self, image: &Image, replicas: &ReplicaManager) -> bool {
         let last = self.waits.last().filter(|wait| replicas.tiered_topic(wait.id).is_some());
         last.is_some_and(|wait| low_watermark(image, replicas, wait.id).is_ok_and(|low| low < wait.to))
     }
@@ -102,7 +102,7 @@ impl DeleteRecordsHandler {
     pub(crate) fn resume(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager) {
         if std::mem::take(&mut self.is_woken) {
             self.delayed
-                .remove_if(|pending| !pending.awaits_last_manifest(image, replicas) && pending.update(image, replicas))
+                .remove_if(|pending| !pending.awaits_last_start(image, replicas) && pending.update(image, replicas))
                 .into_iter()
                 .for_each(|(token, pending)| cx.reply(token, pending.response));
         }
@@ -163,11 +163,11 @@ fn advance_start(
     Ok((id, to))
 }
 
-/// The smallest checkpointed log start offset of all live replicas, and of the bucket.
+/// The smallest checkpointed log start offset of all live replicas, or the one that the metadata has for a tiered partition.
 fn low_watermark(image: &Image, replicas: &ReplicaManager, id: PartitionId) -> Result<Offset, ErrorCode> {
     let (partition, leader) = replicas.hosted_leader(image, Some(id))?;
     let local = lowest_start(image, leader, replicas.storage().durable_start(partition.dir, &leader.log));
-    Ok(local.min(replicas.log_start(id, &leader.log).unwrap_or_default()))
+    Ok(local.min(replicas.log_start(id, &leader.log).unwrap_or(replicas.recorded_start(id))))
 }
 
 /// The smallest of `own` and the log start offsets of the live followers.

@@ -260,7 +260,9 @@ fn list_for_client(
         }
         LATEST => Ok(Listed::Offset(leader.epoch, end)),
         EARLIEST if start? < log.start() => {
-            Ok(Listed::Offset(manifest?.segments().front().map_or(LeaderEpoch(-1), |first| first.first_epoch), start?))
+            let start = start?;
+            let first = manifest.ok().and_then(|manifest| manifest.segments_from(start).next());
+            Ok(Listed::Offset(first.map_or(LeaderEpoch(-1), |first| first.first_epoch), start))
         }
         EARLIEST => Ok(local_offset(leader, log.start())),
         EARLIEST_LOCAL if version >= 8 => Ok(local_offset(leader, log.start())),
@@ -271,7 +273,7 @@ fn list_for_client(
         LATEST_TIERED if version >= 9 => Ok(NO_OFFSET),
         EARLIEST_PENDING_UPLOAD if version >= 11 => Ok(NO_OFFSET),
         MAX_TIMESTAMP if version >= 7 && start? < log.start() => {
-            let remote = manifest?.segments().iter().map(|segment| segment.max_timestamp);
+            let remote = manifest?.segments_from(start?).map(|segment| segment.max_timestamp);
             let newest = remote.chain(log.segments().youngest(log.start()).map(|(time, _)| time)).max();
             Ok(newest.map_or(NO_OFFSET, |time| Listed::Search(time, if_not_found)))
         }

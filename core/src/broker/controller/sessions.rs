@@ -84,6 +84,9 @@ impl QuorumController {
         let mut plan = sessions.liveness.heartbeat(cx.now(), &mut cx.planner(metadata.planned()), body, metadata.end());
         if plan.response.error_code.is_none() {
             plan.records.extend(cx.planner(metadata.planned()).advance_generation(body.klamm_generation_token.cast_unsigned()));
+            // They precede any election, so that the next leader knows them.
+            let starts = body.klamm_tiered_starts.iter().filter_map(|it| metadata.planned().record_tiered_start(body.broker_id, it));
+            plan.records.splice(..0, starts);
             self.confirm_handovers(cx, body);
         }
         self.propose(cx, metadata, replicas, token, plan);

@@ -56,6 +56,8 @@ pub(crate) enum ReplicaEvent {
     /// A log directory is above its reserve again.
     DiskSpaceRecovered,
     MetadataLog(MetadataLogEvent),
+    /// The controller has yet to record the log start offset of a tiered partition.
+    TieredStartRequested,
     /// A search by timestamp in a tiered partition has ended.
     TimeFound {
         ticket: Ticket,

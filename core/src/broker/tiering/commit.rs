@@ -6,7 +6,7 @@
 //!       └────── Waiting ◄──────┘ the bucket may not be written
 //! ```
 //!
-//! What a load or a commit has found counts only after another listing has identified the bucket.
+//! What a load or a commit has found counts only if the listings before and after it have identified the bucket.
 
 use super::owner::Listing;
 use super::writer::State;
@@ -18,6 +18,8 @@ use crate::controller::Image;
 use crate::id::{LeaderEpoch, Offset};
 use crate::log::Log;
 use crate::partition::PartitionId;
+use crate::partition::leader::Leader;
+use crate::remote::generation::Ownership;
 use crate::remote::layout::{SegmentName, sequences};
 use crate::remote::{
     LoadStep, Manifest, ManifestLoader, Rebuilder, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment, Update,
@@ -110,12 +112,12 @@ impl Tiering {
             let Some(writer) = self.writers.get_mut(&id).filter(|writer| writer.not_before <= cx.now()) else { continue };
             let attempt = Attempt { id, number: writer.attempt };
             if writer.state == State::Unclaimed {
-                writer.state = State::Claiming;
+                (writer.state, writer.loaded_from) = (State::Claiming, self.owner.ownership());
                 let (rebuilder, op) = Rebuilder::start(writer.dir, replicas.log(id).map_or(Offset::ZERO, Log::start));
                 let step = if is_restoring(replicas, id) {
                     Step::AwaitRestore(ManifestLoader::start(writer.dir).0)
                 } else {
-                    Step::Load(rebuilder)
+                    Step::Load(rebuilder.with_log_start(replicas.bucket_start(id)))
                 };
                 self.commits.insert(cx.remote(op), (attempt, step));
             } else if self.owner.is_doubted() && !writer.uploads.is_empty() && writer.state == State::Active {
@@ -124,12 +126,13 @@ impl Tiering {
             } else if !may_write {
                 self.waiting.push(id);
             } else if writer.has_update(replicas, id) {
-                retention::expire(cx, replicas, id, writer);
                 let Some(manifest) = replicas.manifest(id) else { continue };
                 writer.state = State::Committing;
-                let (start, complete) = (replicas.wanted_start(id).unwrap_or_default(), writer.uploads.iter().take_while(|it| it.1));
+                let (start, complete) = (replicas.recorded_start(id), writer.uploads.iter().take_while(|it| it.1));
                 // After a clean election, earlier leaders have deleted only records from before this epoch.
-                let deletable = replicas.leader(id).map_or(Offset(i64::MAX), |leader| leader.epoch_start);
+                let deleted =
+                    |leader: &Leader| leader.isr().and_then(|isr| isr.highest_start(leader.log.start())).unwrap_or(leader.epoch_start);
+                let deletable = replicas.leader(id).map_or(Offset(i64::MAX), deleted);
                 let update = manifest.update(start, complete.map(|(segment, _)| *segment).collect(), deletable);
                 if mutant!(ObjectsDeletedEarly) {
                     let keys = manifest.segments().iter().take_while(|it| it.end <= start).map(|it| writer.dir.segment(it.name)).collect();
@@ -166,7 +169,7 @@ impl Tiering {
                 // A segment that was missing from another bucket may be in this one.
                 let lost = self.current(attempt).and_then(|writer| writer.lost.take());
                 let identified = self.owner.on_listed(cx, image, &listing, outcome);
-                let claim = identified.and_then(|_| self.on_loaded(cx, replicas, id, manifest.map(|it| *it), lost));
+                let claim = identified.and_then(|_| self.on_loaded(cx, image, replicas, id, manifest.map(|it| *it), lost));
                 claim.map(|claim| claim.map(|claim| (claim.put(dir), Step::Put(claim))))
             }
             Step::Put(update) => match outcome {
@@ -200,6 +203,7 @@ impl Tiering {
     fn on_loaded(
         &mut self,
         cx: &mut Context,
+        image: &Image,
         replicas: &mut ReplicaManager,
         id: PartitionId,
         found: Option<Manifest>,
@@ -207,13 +211,21 @@ impl Tiering {
     ) -> Result<Option<Update>, String> {
         let (writer, lineage) = (self.writers.get_mut(&id).expect("the attempt is current"), self.owner.lineage());
         let (dir, epoch) = (writer.dir, writer.epoch);
+        if writer.loaded_from != self.owner.ownership() {
+            probe!("a manifest is loaded again, because it may be from another bucket");
+            writer.state = State::Unclaimed;
+            return Ok(None);
+        }
         if lineage == 0 && found.as_ref().is_some_and(|manifest| manifest.lineage() != 0) {
             return Err("another copy of this cluster has taken the bucket over".to_owned());
         }
-        if !self.owner.may_write(cx) {
+        let may_write = self.owner.may_write(cx);
+        if !may_write {
             probe!("a leader waits until the bucket may be written");
             writer.state = State::Waiting;
             self.waiting.push(id);
+        }
+        if writer.loaded_from != Some(Ownership::Own) {
             found.into_iter().for_each(|manifest| replicas.set_manifest(cx, id, dir, manifest));
             return Ok(None);
         }
@@ -223,15 +235,15 @@ impl Tiering {
             self.restart(cx, id);
             return Ok(None);
         };
-        // If two buckets could give up records, a change of the bucket and back might delete them from both.
-        let is_first_bucket =
-            lineage == 0 && cx.bucket_url().is_some_and(|url| origin == Origin::Altered { bucket: remote::checksum(url) });
+        // Only a manifest on which no local retention can have relied may give up records. Under another URL, that is unknown.
+        let is_first_bucket = cx.bucket_url().is_some_and(|url| origin == Origin::Altered { bucket: remote::checksum(url) });
+        let is_provisional = is_first_bucket && lineage == 0 && replicas.bucket_start(id).is_none();
         let mut manifest = match found {
             Some(manifest) => manifest,
-            None if is_first_bucket => Manifest::provisional(log.start()),
-            None => Manifest::empty(Offset::ZERO),
+            None if is_provisional => Manifest::provisional(log.start()),
+            None => Manifest::empty(replicas.recorded_start(id)),
         };
-        if !is_first_bucket {
+        if !is_provisional {
             manifest.confirm();
         }
         if manifest.lineage() != lineage {
@@ -247,20 +259,20 @@ impl Tiering {
             cx.warn(format!("{}: rebuilt the manifest from its segments: {why}", log.name()));
         }
         drop_replaced(cx, &mut manifest, log, lost);
-        let start = manifest.start_with(log.start());
-        if manifest.end() < start {
+        let (start, recorded) = (manifest.start_with(log.start()), replicas.recorded_start(id));
+        if manifest.end().max(recorded) < start {
             let (name, end) = (log.name(), manifest.end());
             cx.warn(format!("{name}: the log now starts at {start}, because offsets {end} to {start} were deleted before it was tiered"));
         }
         writer.gap = manifest.gaps(log.start()).last().filter(|gap| gap.end > start);
         writer.has_compared |= relate(log, &manifest) == Relation::Continues;
-        // Retention must free space in a bucket that takes no more segments, also if this broker cannot lead until it has claimed the partition.
-        let start = start.max(retention::remote_start(&manifest, &replicas.table()[&id].config, cx.time(), 0));
+        let is_blocked = !may_write || writer.refused_commits >= REFUSALS_BEFORE_DELETION;
         replicas.set_manifest(cx, id, dir, manifest);
-        if writer.has_compared {
-            retention::expire(cx, replicas, id, writer);
+        if is_blocked && replicas.awaits_manifest(image, id) {
+            probe!("a leader serves after an unclean election before it can claim the manifest");
+            self.continue_manifest(cx, image, replicas, id);
         }
-        Ok(replicas.manifest(id).map(|manifest| manifest.claim(epoch, replicas.wanted_start(id).unwrap_or_default().max(start))))
+        Ok(replicas.manifest(id).filter(|_| may_write).map(|manifest| manifest.claim(epoch, start.max(recorded))))
     }
 
     /// A full bucket takes no manifest until segments are deleted, so those below the new `start` go first.
@@ -301,7 +313,7 @@ impl Tiering {
         let outdated = sequences(names).filter(|sequence| !manifest.needs(*sequence)).map(|sequence| dir.manifest(sequence));
         let keys = outdated.chain(dropped.into_iter().map(|name| dir.segment(name))).collect();
         self.delete(cx, id, keys);
-        if is_claim && !self.on_claimed(cx, image, replicas, id) {
+        if is_claim && !self.continue_manifest(cx, image, replicas, id) {
             self.restart(cx, id);
             return Ok(None);
         }
@@ -319,8 +331,8 @@ impl Tiering {
         Ok(Some((RemoteOp::List { dir: dir.segments() }, Step::ListSegments)))
     }
 
-    /// Returns `false` if the log has changed so that it must be compared again.
-    fn on_claimed(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, id: PartitionId) -> bool {
+    /// Makes the log continue the manifest. Returns `false` if it has changed so that it must be compared again.
+    fn continue_manifest(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, id: PartitionId) -> bool {
         let Some((log, manifest)) = replicas.log(id).zip(replicas.manifest(id)) else { return false };
         let (relation, end, local_start) = (relate(log, manifest), manifest.end(), log.start());
         match relation {

@@ -160,6 +160,11 @@ impl Tiering {
             self.publisher = Publisher::default();
             self.writers.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.restart(cx, id));
         }
+        for change in changes {
+            if let Change::PartitionChanged { topic, index } = *change {
+                self.changed.extend(Some(PartitionId { topic, index }).filter(|id| self.writers.contains_key(id)));
+            }
+        }
         self.publisher.on_metadata_changed(image, changes);
     }
 
@@ -182,7 +187,7 @@ impl Tiering {
         let has_changes = !self.changed.is_empty();
         while let Some(id) = self.changed.pop_first() {
             self.follow_leadership(cx, metadata.image(), replicas, id);
-            self.advance(cx, replicas, id);
+            self.advance(cx, metadata.image(), replicas, id);
         }
         if cx.phase() == Phase::Running {
             self.start_commits(cx, replicas);
@@ -228,12 +233,12 @@ impl Tiering {
     }
 
     /// Queues a writer's next steps.
-    fn advance(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId) {
-        let Some(writer) = self.writers.get_mut(&id).filter(|writer| writer.not_before <= cx.now() && replicas.log(id).is_some()) else {
+    fn advance(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, id: PartitionId) {
+        let Some((writer, folder)) = self.writers.get_mut(&id).zip(replicas.tiered_topic(id).map(|topic| topic.id)) else { return };
+        replicas.follow_recorded_start(cx, image, id);
+        replicas.request_start(id, folder, writer.epoch, writer.is_claimed());
+        if writer.not_before > cx.now() || replicas.log(id).is_none() {
             return;
-        };
-        if writer.is_claimed() {
-            retention::follow_manifest(cx, replicas, id);
         }
         if writer.state == State::Unclaimed || writer.has_update(replicas, id) {
             self.commit_queue.push(id);
@@ -289,9 +294,9 @@ impl Tiering {
         self.timers.set(cx, self.config.task_interval, Timer::Task);
         replicas.find_lost_segments(cx, |cx, time| self.owner.was_own_during(cx, time));
         self.update_alert(cx, replicas);
-        let is_failing = self.owner.is_failing(cx);
-        for (id, writer) in self.writers.iter().filter(|(_, writer)| is_failing || writer.failures >= FAILURES_SHOWN) {
-            retention::enforce_locally(cx, replicas, *id, writer);
+        for (id, writer) in self.writers.iter() {
+            retention::roll(cx, replicas, *id);
+            retention::expire(cx, replicas, *id, writer);
         }
         if !self.owner.may_write(cx) {
             return;
@@ -304,7 +309,7 @@ impl Tiering {
         }
         for (id, writer) in self.writers.iter_mut() {
             writer.checks_orphans |= writer.orphan_checks_left > 0 && writer.orphans_at <= cx.now();
-            retention::enforce(cx, replicas, *id, writer);
+            retention::delete_local(cx, replicas, *id, writer);
             self.changed.insert(*id);
         }
     }
@@ -315,7 +320,7 @@ impl Tiering {
 
     fn update_alert(&self, cx: &mut Context, replicas: &ReplicaManager) {
         let describe = |(id, writer): (&PartitionId, &Writer)| {
-            let start = replicas.manifest(*id).map(|manifest| manifest.start());
+            let start = replicas.log(*id).and_then(|log| replicas.log_start(*id, log));
             let mut gaps = writer.gap.clone().into_iter().chain(replicas.lost_offsets(*id));
             let Some(gap) = gaps.find(|gap| start.is_some_and(|start| start < gap.end)) else {
                 return (writer.failures >= FAILURES_SHOWN && !self.owner.is_failing(cx))

@@ -131,6 +131,11 @@ impl BucketOwner {
         self.may_write(cx) && self.own_since.is_some_and(|own| own.max(time.start).after(self.lease()) <= time.end)
     }
 
+    /// What the last listing has shown. A process that finds the bucket its own may still have to prove that it is no copy.
+    pub(super) fn ownership(&self) -> Option<Ownership> {
+        self.found.map(|(found, _)| found)
+    }
+
     /// Whether the last listing has shown another bucket or another writer.
     pub(super) fn is_doubted(&self) -> bool {
         self.found.is_some_and(|(found, _)| found != Ownership::Own)

@@ -147,7 +147,8 @@ impl Tiering {
 
     pub(super) fn on_put(&mut self, cx: &mut Context, replicas: &ReplicaManager, put: Put, outcome: RemoteOutcome) {
         if outcome.is_err() {
-            self.window = (self.window / 2).max(self.config.block_bytes());
+            let in_transit = put.bytes + self.puts.iter().map(|(_, put)| put.bytes).sum::<u64>();
+            self.window = (self.window.min(in_transit) / 2).max(self.config.block_bytes());
         } else if cx.now().since(put.started) < FAST_UPLOAD {
             self.window = (self.window + put.bytes.max(self.config.block_bytes())).min(self.config.window_max());
         }

@@ -8,6 +8,7 @@ use crate::mutant;
 use crate::partition::PartitionId;
 use crate::partition::leader::Leader;
 use crate::remote::RemoteSegment;
+use crate::remote::generation::Ownership;
 use crate::remote::layout::{PartitionDir, SegmentName};
 use crate::time::{Instant, Timestamp};
 use std::collections::VecDeque;
@@ -36,6 +37,8 @@ pub(super) struct Writer {
     pub(super) epoch: LeaderEpoch,
     pub(super) attempt: u64,
     pub(super) state: State,
+    /// What was known of the bucket when the manifest began to load.
+    pub(super) loaded_from: Option<Ownership>,
     /// Some attempt has found that the log continues the manifest.
     pub(super) has_compared: bool,
     /// The segments that are not committed, in order, each with whether its upload is complete.
@@ -81,6 +84,7 @@ impl Writer {
             epoch,
             attempt,
             state: State::Unclaimed,
+            loaded_from: None,
             has_compared: false,
             uploads: VecDeque::new(),
             is_loading: false,
@@ -121,8 +125,8 @@ impl Writer {
         self.orphan_checks_left = ORPHAN_CHECKS;
     }
 
-    /// Whether an upload is due within the upload interval. Its manifest also applies retention.
-    pub(super) fn expects_commit(&self, replicas: &ReplicaManager, id: PartitionId) -> bool {
+    /// Whether an upload is due within the upload interval. Its manifest also drops what has expired.
+    fn expects_commit(&self, replicas: &ReplicaManager, id: PartitionId) -> bool {
         self.flush_at.is_some() && self.failures == 0 && replicas.manifest(id).is_some_and(|manifest| self.flush_to <= manifest.end())
     }
 
@@ -156,8 +160,9 @@ impl Writer {
     }
 
     pub(super) fn has_update(&self, replicas: &ReplicaManager, id: PartitionId) -> bool {
-        self.state == State::Active
-            && (self.uploads.front().is_some_and(|it| it.1) || self.checks_orphans || replicas.wanted_start(id).is_some())
+        let lists_deleted = || replicas.manifest(id).is_some_and(|manifest| manifest.start() < replicas.recorded_start(id));
+        let must_delete = || lists_deleted() && (replicas.has_trimmed_manifest(id) || !self.expects_commit(replicas, id));
+        self.state == State::Active && (self.uploads.front().is_some_and(|it| it.1) || self.checks_orphans || must_delete())
     }
 
     /// The records that may be uploaded, and for which no upload has begun.

@@ -1,9 +1,11 @@
 use super::cluster::Cluster;
 use crate::config::remote::{ENABLE, ID};
-use crate::controller::bucket_feature;
 use crate::controller::features::{KRAFT_FEATURE, SECURITY_RECORDS, TIERED_STORAGE};
+use crate::controller::{Plan, bucket_feature};
 use crate::error::ErrorCode as E;
-use crate::id::BrokerId;
+use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex};
+use crate::partition::PartitionId;
+use crate::wire::api::broker_heartbeat::{KlammStartRequest, KlammTieredStart};
 use crate::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use crate::wire::api::{alter_configs as whole, broker_registration, controller_registration};
 
@@ -131,4 +133,31 @@ fn tiering_an_existing_topic_bumps_its_leader_epochs_once() {
         let partitions = cluster.bench.controller.image().topic("t").unwrap().partitions.values();
         assert_eq!(partitions.map(|it| (it.leader, it.leader_epoch.0)).collect::<Vec<_>>(), [(Some(BrokerId(1)), 1); 2]);
     }
+}
+
+#[test]
+fn only_the_current_leader_moves_a_log_start_and_only_a_later_one_lowers_it() {
+    let mut cluster = with_bucket();
+    create(&mut cluster);
+    let id = PartitionId { topic: cluster.bench.image.topic("t").unwrap().id, index: PartitionIndex(0) };
+    let ask = |cluster: &mut Cluster, broker, folder, epoch, offset| {
+        let start = KlammTieredStart { folder, offset: Offset(offset), leader_epoch: LeaderEpoch(epoch), has_manifest: true };
+        let request = KlammStartRequest { topic_id: id.topic, partition_index: id.index, start };
+        cluster
+            .bench
+            .run(|it| Plan { records: it.image.record_tiered_start(BrokerId(broker), &request).into_iter().collect(), response: () });
+        cluster.bench.image.tiered_start(id).map(|start| start.offset.0)
+    };
+    assert_eq!(ask(&mut cluster, 1, 1, 0, 10), Some(10));
+    for (broker, folder, epoch, offset) in [(2, 1, 0, 20), (1, 2, 0, 20), (1, 1, 1, 20), (1, 1, 0, 5)] {
+        assert_eq!(ask(&mut cluster, broker, folder, epoch, offset), Some(10));
+    }
+    cluster.fence(1);
+    cluster.beat(1);
+    assert_eq!(ask(&mut cluster, 1, 1, 0, 20), Some(10));
+    assert_eq!(ask(&mut cluster, 1, 1, 2, 5), Some(5));
+
+    assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "false"), ("remote.log.delete.on.disable", "true")]), "");
+    assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "true")]), "");
+    assert_eq!(cluster.bench.image.tiered_start(id), None);
 }

@@ -30,6 +30,7 @@ enum Step {
 pub struct Rebuilder {
     dir: PartitionDir,
     local_start: Offset,
+    log_start: Option<Offset>,
     step: Step,
     failures: u8,
     /// The listed manifests, in ascending order.
@@ -51,8 +52,26 @@ impl Rebuilder {
     pub fn start(dir: PartitionDir, local_start: Offset) -> (Box<Self>, RemoteOp) {
         let ((loader, op), (sequences, segments, unlisted)) = (ManifestLoader::start(dir), Default::default());
         let step = Step::Load(loader);
-        let this = Self { dir, local_start, step, failures: 0, sequences, damage: None, intact: None, segments, unlisted, newest_term: 0 };
+        let this = Self {
+            dir,
+            local_start,
+            log_start: None,
+            step,
+            failures: 0,
+            sequences,
+            damage: None,
+            intact: None,
+            segments,
+            unlisted,
+            newest_term: 0,
+        };
         (Box::new(this), op)
+    }
+
+    /// Sets the log start offset that the metadata has. Without one, a lost manifest is taken to have started with its first segment.
+    pub(crate) fn with_log_start(mut self: Box<Self>, log_start: Option<Offset>) -> Box<Self> {
+        self.log_start = log_start;
+        self
     }
 
     /// Takes the outcome of its last operation.
@@ -193,7 +212,8 @@ impl Rebuilder {
             }
         } else if self.intact.as_ref().is_none_or(|it| it.header.sequence < newest) {
             // The segments below the lost start were deleted.
-            let first = chain.iter().find(|it| it.end > header.start).map_or(header.start, |it| it.base.max(header.start));
+            let first = chain.iter().find(|it| it.end > header.start).map_or(header.start, |it| it.base);
+            let first = self.log_start.map_or(first, |start| start.min(first)).max(header.start);
             (header.start, header.end, header.is_provisional) = (first, first, false);
         }
         probe!("a manifest is rebuilt from its segments");

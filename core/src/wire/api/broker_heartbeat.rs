@@ -16,6 +16,22 @@ message! {
         cordoned_log_dirs: Option<Vec<Uuid>> = 2..; tag 1,
         klamm_handovers: Vec<KlammHandover> = ..; tag 10030,
         klamm_generation_token: i64 = ..; tag 10031,
+        klamm_tiered_starts: Vec<KlammStartRequest> = ..; tag 10032,
+    }
+
+    /// A leader asks the controller to record a log start offset.
+    KlammStartRequest {
+        topic_id: Uuid = ..,
+        partition_index: PartitionIndex = ..,
+        start: KlammTieredStart = ..,
+    }
+
+    /// The log start offset of a tiered partition. It holds for the topic's folder with this number, and for records up to this leader epoch.
+    KlammTieredStart {
+        folder: i64 = ..,
+        offset: Offset = ..,
+        leader_epoch: LeaderEpoch = ..,
+        has_manifest: bool = ..,
     }
 
     /// A leadership that the controller is about to move. In a heartbeat: its possible successors have all acknowledged records.

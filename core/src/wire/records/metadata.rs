@@ -6,7 +6,7 @@ use super::security::{
     AccessControlEntryRecord, ClientQuotaRecord, RemoveAccessControlEntryRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord,
 };
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, ProducerId, Uuid};
-use crate::wire::api::broker_heartbeat::KlammHandover;
+use crate::wire::api::broker_heartbeat::{KlammHandover, KlammTieredStart};
 use crate::wire::frame::Writer;
 use crate::wire::macros::message;
 use crate::wire::primitive::{Malformed, Reader, Shape};
@@ -216,6 +216,7 @@ message! {
         klamm_unverified: Vec<BrokerId> = ..; tag 10000,
         klamm_forced_epoch: LeaderEpoch = ..; tag 10001; default LeaderEpoch(-1),
         klamm_unverified_epoch: LeaderEpoch = ..; tag 10002; default LeaderEpoch(-1),
+        klamm_tiered_start: KlammTieredStart = ..; tag 10003,
     }
 }
 
@@ -245,6 +246,7 @@ message! {
         directories: Option<Vec<Uuid>> = 1..; tag 8,
         klamm_unverified: Option<Vec<BrokerId>> = ..; tag 10000,
         klamm_is_forced: bool = ..; tag 10001,
+        klamm_tiered_start: KlammTieredStart = ..; tag 10002,
     }
 }
 

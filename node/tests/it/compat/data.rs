@@ -73,6 +73,11 @@ fn the_bucket_of_format_version_10_opens_whole() {
     assert_bucket_opens_whole("format-10");
 }
 
+#[test]
+fn format_version_11_opens_whole() {
+    assert_bucket_opens_whole("format-11");
+}
+
 /// First the node serves its bucket, and then a new cluster is restored from the bucket alone.
 fn assert_bucket_opens_whole(fixture: &str) {
     for is_restored in [false, true] {

@@ -100,7 +100,6 @@ fn a_quiet_partition_stops_listing_its_segments() {
 }
 
 #[test]
-#[ignore = "known defect: local retention waits until the timestamp has passed"]
 fn a_record_from_the_future_keeps_no_uploaded_segment_on_the_disk() {
     let tiered = Tiered::start("tiered-future");
     tiered.run("topic configure t --unset local.retention.bytes --set local.retention.ms=100 --set segment.ms=100").unwrap();

@@ -1,7 +1,7 @@
 //! Manifests that are corrupt or lost, and what a bucket costs or blocks while nothing is uploaded.
 
+use super::Tiered;
 use super::ownership::sorted_entries;
-use super::{EARLIEST, EARLIEST_LOCAL, Tiered};
 use rustix::process::Signal;
 use std::path::Path;
 
@@ -16,7 +16,7 @@ fn remove(path: &Path) {
 }
 
 impl Tiered {
-    fn restart_with(&mut self, property: &str) {
+    pub(super) fn restart_with(&mut self, property: &str) {
         let settings = std::fs::read_to_string(self.site.path("server.properties")).expect("the test has written it");
         self.site.write("server.properties", format!("{settings}{property}\n"));
         self.while_stopped(Signal::TERM, |_| {});
@@ -54,24 +54,6 @@ fn a_corrupt_or_lost_manifest_is_rebuilt_from_the_segments() {
     assert!(tiered.node.output().contains("rebuilt the manifest from its segments"));
     tiered.crash_and_restart();
     tiered.assert_reads("--from-beginning", 0..end + 20);
-    tiered.run("cluster health").unwrap();
-}
-
-#[test]
-fn expired_local_records_go_during_an_outage_and_leave_no_gap() {
-    let mut tiered = Tiered::start("tiered-expiry-in-outage");
-    tiered.produce(0..20);
-    tiered.await_only_remote(20);
-    std::fs::rename(tiered.site.path("bucket"), tiered.site.path("unmounted")).unwrap();
-    tiered.run("topic configure t --set retention.ms=100").unwrap();
-    for end in [30, 40, 50] {
-        tiered.produce(end - 10..end);
-        tiered.until("the segment is rolled", || tiered.site.path(&format!("data/t-0/{end:020}.log")).exists());
-    }
-    tiered.until("all but the last segment are deleted", || tiered.offset(EARLIEST_LOCAL) >= Some(40));
-
-    tiered.while_stopped(Signal::KILL, |site| std::fs::rename(site.path("unmounted"), site.path("bucket")).unwrap());
-    tiered.until("the records expire in the bucket", || tiered.offset(EARLIEST) == Some(50));
     tiered.run("cluster health").unwrap();
 }
 

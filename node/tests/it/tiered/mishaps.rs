@@ -30,7 +30,7 @@ fn a_topic_that_was_tiered_later_uploads_nothing_to_a_wrong_bucket() {
     tiered.produce(20..40);
     tiered.until("the mistake is logged", || tiered.node.output().contains("names the right bucket"));
     // The crash may have interrupted the deletion of the uploaded segments.
-    assert!(matches!([EARLIEST, EARLIEST_LOCAL].map(|time| tiered.offset(time)), [None, Some(1..=20)]));
+    assert!(matches!([EARLIEST, EARLIEST_LOCAL].map(|time| tiered.offset(time)), [Some(0), Some(1..=20)]));
 
     tiered.site.write("server.properties", right);
     tiered.crash_and_restart();

@@ -51,7 +51,7 @@ impl Tiered {
         Self { address: node.address(), node, site, terminal: Site::new(&format!("{name}-terminal"), "") }
     }
 
-    fn tier_later(&self) {
+    pub(super) fn tier_later(&self) {
         self.run("topic configure t --set remote.storage.enable=false --set remote.log.delete.on.disable=true")
             .expect("the test has set it up");
         self.until("the first folder is deleted", || self.objects("/topics/") == 0);
@@ -71,7 +71,7 @@ fn an_empty_mount_point_is_not_written_and_no_record_is_skipped() {
     });
     tiered.produce(20..40);
     tiered.await_problem("is missing or outdated");
-    assert_eq!([EARLIEST, EARLIEST_LOCAL].map(|time| tiered.offset(time)), [None, Some(20)]);
+    assert_eq!([EARLIEST, EARLIEST_LOCAL].map(|time| tiered.offset(time)), [Some(0), Some(20)]);
     assert_eq!(sorted_entries(&tiered.site.path("bucket")), [tiered.site.path("bucket/klamm-bucket")]);
 
     std::fs::remove_dir_all(tiered.site.path("bucket")).unwrap();

@@ -86,7 +86,7 @@ fn empty_listings_do_not_move_the_log_start() {
     let mut tiered = mock.tiered("tiered-empty-listing", "");
     tiered.produce(0..40);
     tiered.await_only_remote(40);
-    for part in ["", "/manifests/"] {
+    for part in ["", "/manifests/", "/topics/"] {
         let fault = move |call: &mut Call, _: &mut Objects| call.is(Op::List, part).then(|| reply(200, "<html></html>"));
         assert_start_stays(&mut tiered, &mock, || mock.inject(fault));
         mock.heal();
@@ -127,7 +127,6 @@ fn a_bucket_from_a_backup_loses_no_segment() {
 }
 
 #[test]
-#[ignore = "known defect: a provisional manifest from a backup moves the log start"]
 fn a_topic_folder_from_a_backup_loses_no_segment() {
     put_back_first_upload("tiered-folder-backup", "/topics/");
 }

@@ -9,6 +9,7 @@
 
 mod cache;
 mod search;
+mod start;
 
 pub(crate) use cache::CachedBlock;
 pub(crate) use search::search_deadline;
@@ -41,16 +42,13 @@ struct RemoteLog {
     manifest: Manifest,
     /// The leader epoch in which the local log was found, or made, to continue the manifest.
     verified_in: Option<LeaderEpoch>,
-    /// Retention has looked at the partition, and is not about to delete its first local segment.
-    are_gaps_lost: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct RemoteLogs {
     topics: SortedMap<Uuid, TieredTopic>,
     logs: SortedMap<PartitionId, RemoteLog>,
-    /// Log start offsets that wait for a manifest.
-    wanted_starts: SortedMap<PartitionId, Offset>,
+    starts: start::Starts,
     /// The leader epochs of manifests that were too new for this broker to claim.
     newer_epochs: SortedMap<PartitionId, LeaderEpoch>,
     cache: BlockCache,
@@ -66,7 +64,7 @@ impl RemoteLogs {
         Self {
             topics: SortedMap::new(),
             logs: SortedMap::new(),
-            wanted_starts: SortedMap::new(),
+            starts: start::Starts::default(),
             newer_epochs: SortedMap::new(),
             cache: BlockCache::new(&RemoteConfig::new(&cx.config().fixed)),
             searches: search::Searches::default(),
@@ -172,14 +170,6 @@ impl ReplicaManager {
         self.remote_log(id).map(|log| &log.manifest)
     }
 
-    /// The log start offset that clients see. For a tiered partition with deleted local segments, only a leader with its manifest knows it.
-    pub(crate) fn log_start(&self, id: PartitionId, log: &Log) -> Option<Offset> {
-        if log.start() == Offset::ZERO || self.tiered_topic(id).is_none() {
-            return Some(log.start());
-        }
-        self.manifest(id).map(|manifest| manifest.start_with(log.start()).min(log.start()))
-    }
-
     /// Where an empty follower starts. If it skips what is uploaded (KIP-1023) and then leads, the other replicas delete those records unchecked.
     pub(crate) fn replication_start(&self, id: PartitionId, log: &Log, high: Offset) -> Offset {
         let may_skip = self.remote.skips_uploaded && self.tiered_topic(id).is_some_and(|topic| !topic.keeps_all_locally);
@@ -187,27 +177,11 @@ impl ReplicaManager {
         manifest.map_or(log.start(), |manifest| manifest.end().min(high).max(log.start()))
     }
 
-    /// Raises a leader's log start offset. That of a tiered partition moves when its manifest is committed.
-    pub(crate) fn delete_records(&mut self, cx: &mut Context, id: PartitionId, below: Offset) {
-        if self.tiered_topic(id).is_none() {
-            return self.advance_log_start(cx, id, below);
-        }
-        let wanted = self.remote.wanted_starts.entry(id).or_default();
-        *wanted = below.max(*wanted);
-        self.table.get_mut(id);
-    }
-
-    /// The log start offset that the next manifest should have, if it is higher.
-    pub(crate) fn wanted_start(&self, id: PartitionId) -> Option<Offset> {
-        let wanted = self.leader(id)?.high().min(*self.remote.wanted_starts.get(&id)?);
-        Some(wanted).filter(|wanted| self.manifest(id).is_some_and(|manifest| manifest.start() < *wanted))
-    }
-
     /// Serves reads from a manifest that was just loaded.
     pub(crate) fn set_manifest(&mut self, cx: &mut Context, id: PartitionId, dir: PartitionDir, manifest: Manifest) {
         let verified_in = self.remote_log(id).and_then(|log| log.verified_in);
         self.remote.cache.forget(id);
-        self.remote.logs.insert(id, RemoteLog { dir, manifest, verified_in, are_gaps_lost: false });
+        self.remote.logs.insert(id, RemoteLog { dir, manifest, verified_in });
         self.events.push_back(ReplicaEvent::LowWatermarksChanged);
         self.wake_remote_readers(cx, id);
     }
@@ -228,7 +202,7 @@ impl ReplicaManager {
 
     pub(crate) fn forget_manifest(&mut self, id: PartitionId) {
         self.remote.logs.remove(&id);
-        self.remote.wanted_starts.remove(&id);
+        self.remote.starts.forget(id);
         self.remote.newer_epochs.remove(&id);
         self.remote.cache.forget(id);
         self.table.get_mut(id);
@@ -246,7 +220,9 @@ impl ReplicaManager {
     /// Tries the failed downloads again. One counts as lost if the time from its first to its last failure `has_lasted`.
     pub(crate) fn find_lost_segments(&mut self, cx: &mut Context, has_lasted: impl Fn(&Context, Range<Instant>) -> bool) {
         for (id, mut loss) in std::mem::take(self.remote.cache.losses()) {
-            let Some(start) = self.manifest(id).map(Manifest::start).filter(|start| *start < loss.offsets.end) else { continue };
+            let Some(start) = self.log(id).and_then(|log| self.log_start(id, log)).filter(|start| *start < loss.offsets.end) else {
+                continue;
+            };
             loss.is_confirmed |= has_lasted(cx, loss.since..loss.until);
             let from = start.max(loss.offsets.start);
             self.remote.cache.losses().insert(id, loss);
@@ -255,22 +231,13 @@ impl ReplicaManager {
         }
     }
 
-    pub(crate) fn set_gaps_lost(&mut self, id: PartitionId, are_lost: bool) {
-        self.remote.logs.get_mut(&id).into_iter().for_each(|log| log.are_gaps_lost = are_lost);
-    }
-
-    /// Retention deletes local records during an outage, and the next manifest then starts after them.
-    fn may_have_expired(&self, id: PartitionId, offset: Offset) -> bool {
-        self.remote_log(id).is_some_and(|log| !log.are_gaps_lost) || self.wanted_start(id).is_some_and(|start| offset < start)
-    }
-
     /// `offset` is below the start of a leader's `log`.
     pub(crate) fn remote_read(&self, id: PartitionId, log: &Log, offset: Offset) -> RemoteRead<'_> {
         let is_lost = self.lost_offsets(id).is_some_and(|lost| lost.contains(&offset));
         match (self.log_start(id, log), self.remote_segment(id, offset).filter(|_| !is_lost)) {
             (start, _) if offset < start.unwrap_or_default() => RemoteRead::Deleted,
             (None, _) => RemoteRead::Pending,
-            (Some(_), None) if self.may_have_expired(id, offset) => RemoteRead::Pending,
+            (Some(_), None) if self.manifest(id).is_none() => RemoteRead::Pending,
             (Some(_), None) => RemoteRead::Gap,
             (Some(_), Some(_)) => self.remote.cache.block(id, offset).map_or(RemoteRead::Pending, RemoteRead::Cached),
         }

@@ -114,15 +114,14 @@ impl ReplicaManager {
             return Next::Submitted;
         }
         let Some(start) = self.log_start(id, log) else { return Next::Wait };
-        let Some(remote) = self.remote_log(id).filter(|_| from >= start) else { return Next::Skip(start) };
+        if from < start {
+            return Next::Skip(start);
+        }
+        let Some(remote) = self.remote_log(id) else { return Next::Wait };
         let is_match = |segment: &&RemoteSegment| segment.max_timestamp >= time;
         let found = remote.manifest.segments_from(from).take_while(|segment| segment.base < log.start()).find(is_match);
         // The match may have been among lost records.
-        let gap = remote.manifest.gaps(found.map_or(log.start(), |segment| segment.base)).find(|gap| gap.end > from);
-        if let Some(gap) = gap {
-            if self.may_have_expired(id, gap.start) {
-                return Next::Wait;
-            }
+        if remote.manifest.gaps(found.map_or(log.start(), |segment| segment.base)).any(|gap| gap.end > from) {
             self.finish_search(search, Err(StoreFault::Gone));
             return Next::Submitted;
         }

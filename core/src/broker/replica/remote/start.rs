@@ -1,0 +1,146 @@
+//! The log start offset of the tiered partitions that this broker leads (docs/adr/0035).
+//!
+//! ```text
+//!   retention, DeleteRecords ──► heartbeat ──► metadata log ──► clients, the local log, the manifest, the segments
+//! ```
+
+use super::super::ReplicaManager;
+use super::super::events::ReplicaEvent;
+use crate::broker::context::Context;
+use crate::collections::SortedMap;
+use crate::config::remote::RemoteTopicId;
+use crate::controller::Image;
+use crate::id::{LeaderEpoch, Offset};
+use crate::log::Log;
+use crate::mutant;
+use crate::partition::PartitionId;
+use crate::wire::api::broker_heartbeat::{KlammStartRequest, KlammTieredStart};
+
+/// The most requests in one heartbeat, which may have 1,000 array entries in all.
+const REQUESTS_MAX: usize = 400;
+
+#[derive(Clone, Debug, Default)]
+struct Start {
+    recorded: KlammTieredStart,
+    /// What retention or DeleteRecords has asked for.
+    wanted: Offset,
+    /// What DeleteRecords has asked for.
+    trimmed: Offset,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Starts {
+    partitions: SortedMap<PartitionId, Start>,
+    /// What the metadata lacks. Heartbeats repeat it.
+    requests: SortedMap<PartitionId, KlammTieredStart>,
+}
+
+impl Starts {
+    pub(super) fn forget(&mut self, id: PartitionId) {
+        self.partitions.remove(&id);
+        self.requests.remove(&id);
+    }
+}
+
+impl ReplicaManager {
+    /// Raises a leader's log start offset. That of a tiered partition moves when the controller has recorded it.
+    pub(crate) fn delete_records(&mut self, cx: &mut Context, id: PartitionId, below: Offset) {
+        if self.tiered_topic(id).is_none() {
+            return self.advance_log_start(cx, id, below);
+        }
+        let start = self.remote.starts.partitions.entry(id).or_default();
+        start.trimmed = start.trimmed.max(below);
+        self.want_start(id, below);
+    }
+
+    /// Returns whether that is more than was wanted before.
+    pub(crate) fn want_start(&mut self, id: PartitionId, offset: Offset) -> bool {
+        let start = self.remote.starts.partitions.entry(id).or_default();
+        let is_higher = offset > start.wanted;
+        if is_higher {
+            start.wanted = offset;
+            self.table.get_mut(id);
+        }
+        is_higher
+    }
+
+    /// Whether DeleteRecords has deleted records that the manifest still has.
+    pub(crate) fn has_trimmed_manifest(&self, id: PartitionId) -> bool {
+        self.remote.starts.partitions.get(&id).zip(self.manifest(id)).is_some_and(|(start, manifest)| start.trimmed > manifest.start())
+    }
+
+    /// The log start offset in the metadata. If this log had lost records below it, the newer ones at those offsets are not deleted.
+    pub(crate) fn recorded_start(&self, id: PartitionId) -> Offset {
+        let Some((start, log)) = self.remote.starts.partitions.get(&id).zip(self.log(id)) else { return Offset::ZERO };
+        start.recorded.offset.min(log.epochs().end_of(start.recorded.leader_epoch, log.end()).1)
+    }
+
+    /// The offset from which the bucket must have the uploaded records, if the metadata knows that it has had a manifest that is not provisional.
+    pub(crate) fn bucket_start(&self, id: PartitionId) -> Option<Offset> {
+        self.remote.starts.partitions.get(&id).filter(|start| start.recorded.has_manifest).map(|start| start.recorded.offset)
+    }
+
+    /// The log start offset that clients see. For a tiered partition with deleted local segments, only its leader knows it.
+    pub(crate) fn log_start(&self, id: PartitionId, log: &Log) -> Option<Offset> {
+        if log.start() == Offset::ZERO || self.tiered_topic(id).is_none() {
+            return Some(log.start());
+        }
+        let recorded = self.recorded_start(id);
+        match self.manifest(id) {
+            Some(manifest) => Some(manifest.start_with(log.start()).max(recorded).min(log.start())),
+            None => (self.bucket_start(id).is_some() || recorded >= log.start()).then_some(recorded.min(log.start())),
+        }
+    }
+
+    /// Applies the start that the metadata has for a partition that this broker leads.
+    pub(crate) fn follow_recorded_start(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
+        let is_earlier = |start: &KlammTieredStart| image.partition(id).is_some_and(|state| start.leader_epoch < state.leader_epoch);
+        let recorded = image.tiered_start(id).filter(|start| !(mutant!(RecordedStartIgnored) && is_earlier(start))).cloned();
+        let (start, recorded) = (self.remote.starts.partitions.entry(id).or_default(), recorded.unwrap_or_default());
+        if start.recorded != recorded {
+            start.recorded = recorded;
+            self.events.push_back(ReplicaEvent::LowWatermarksChanged);
+            self.wake_remote_readers(cx, id);
+            self.table.get_mut(id);
+        }
+        let Some(leader) = self.leader(id) else { return };
+        let start = self.recorded_start(id).min(leader.high());
+        if start > leader.log.start() {
+            self.advance_log_start(cx, id, start);
+        }
+    }
+
+    /// Has the next heartbeat ask for the start that is wanted. With `is_claimed`, this leader has committed the manifest.
+    pub(crate) fn request_start(&mut self, id: PartitionId, folder: RemoteTopicId, leader_epoch: LeaderEpoch, is_claimed: bool) {
+        let request = self.leader(id).zip(self.remote.starts.partitions.get(&id)).and_then(|(leader, Start { recorded, wanted, .. })| {
+            let committed = self.manifest(id).filter(|_| is_claimed);
+            let wanted = committed.map_or(*wanted, |manifest| manifest.start().max(*wanted));
+            let offset = self.recorded_start(id).max(wanted.min(leader.high()));
+            let has_manifest = recorded.has_manifest || committed.is_some_and(|manifest| !manifest.is_provisional());
+            let request = KlammTieredStart { folder: folder.number.cast_signed(), offset, leader_epoch, has_manifest };
+            ((offset, has_manifest) != (recorded.offset, recorded.has_manifest)).then_some(request)
+        });
+        let requests = &mut self.remote.starts.requests;
+        let before = match request.clone() {
+            Some(request) => requests.insert(id, request),
+            None => requests.remove(&id),
+        };
+        if before != request && !requests.is_empty() {
+            self.events.push_back(ReplicaEvent::TieredStartRequested);
+        }
+    }
+
+    /// Whether a later leader would tell the uploaded records from the deleted ones, without the local log.
+    pub(crate) fn is_start_recorded(&self, id: PartitionId) -> bool {
+        self.bucket_start(id) == Some(self.recorded_start(id))
+    }
+
+    pub(crate) fn start_requests(&self) -> Vec<KlammStartRequest> {
+        let request = |(id, start): (&PartitionId, &KlammTieredStart)| KlammStartRequest {
+            topic_id: id.topic,
+            partition_index: id.index,
+            start: start.clone(),
+        };
+        self.remote.starts.requests.iter().take(REQUESTS_MAX).map(request).collect()
+    }
+}
