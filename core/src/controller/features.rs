@@ -38,7 +38,7 @@ pub const PRESERVED: &[(&str, i16, i16)] = &[];
 
 /// The features that brokers and controllers announce when they register.
 pub(crate) fn announced() -> impl Iterator<Item = &'static (&'static str, i16, i16)> {
-    SUPPORTED.iter().chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS, SECURITY_CONFIGS, TIERED_STORAGE, LOG_CONFLICTS])
+    SUPPORTED.iter().chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS, SECURITY_CONFIGS, TIERED_STORAGE, LOG_CONFLICTS, TIERED_START])
 }
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker commits nothing while the ELR is not empty, and
@@ -57,6 +57,9 @@ pub(crate) const SECURITY_CONFIGS: (&str, i16, i16) = ("klamm.security.configs",
 
 /// Announced like `SECURITY_RECORDS`: as the active controller, the node keeps the hidden configs of tiered topics.
 pub(crate) const TIERED_STORAGE: (&str, i16, i16) = ("klamm.tiered.storage", 0, 1);
+
+/// Announced like `SECURITY_RECORDS`: the node records or follows the log start offsets of tiered partitions in the metadata (docs/adr/0035).
+pub(crate) const TIERED_START: (&str, i16, i16) = ("klamm.tiered.start", 0, 1);
 
 /// Announced like `SECURITY_RECORDS`: the node takes part in resolving conflicts between the logs of replicas (docs/adr/0027).
 pub(crate) const LOG_CONFLICTS: (&str, i16, i16) = ("klamm.log.conflicts", 0, 1);

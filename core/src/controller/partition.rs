@@ -110,7 +110,7 @@ impl Partition {
         self.unverified.contains(&broker) && self.peers_of(broker).next().is_some()
     }
 
-    /// The other replicas outside the ISR without which nothing was committed.
+    /// The other members of the ELR and of the last known ELR.
     pub(super) fn peers_of(&self, broker: BrokerId) -> impl Iterator<Item = BrokerId> {
         self.elr.iter().chain(&self.last_known_elr).copied().filter(move |member| *member != broker)
     }

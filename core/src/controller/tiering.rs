@@ -1,6 +1,6 @@
 //! Decides whether a topic may be tiered, issues its folder in the bucket, and keeps brokers that could not serve it out of the cluster (docs/adr/0024).
 
-use super::features::TIERED_STORAGE;
+use super::features::{TIERED_START, TIERED_STORAGE};
 use super::image::{Image, Resource, ResourceKind};
 use super::name;
 use super::plan::{Planner, Refusal};
@@ -81,12 +81,21 @@ impl Image {
         Some(&self.partition(id)?.tiered_start).filter(|start| start.folder == folder)
     }
 
+    /// Whether a registered broker, or the active `controller`, takes the start of a tiered log from the manifest alone.
+    pub(crate) fn lacks_tiered_starts(&self, controller: Option<BrokerId>) -> bool {
+        let controller = controller.and_then(|id| self.controllers().get(&id));
+        let mut features = self.brokers().values().map(|it| &it.features).chain(controller.map(|it| &it.features));
+        features.any(|it| !it.contains_key(TIERED_START.0))
+    }
+
     /// The record of a log start offset that `broker` asks for, unless the request is outdated. Only a later leader may lower it (docs/adr/0035).
     pub(crate) fn record_tiered_start(&self, broker: BrokerId, request: &KlammStartRequest) -> Option<Record> {
-        let KlammStartRequest { topic_id, partition_index, start } = request.clone();
+        let KlammStartRequest { topic_id, partition_index, mut start } = request.clone();
         let state = self.partition(PartitionId { topic: topic_id, index: partition_index })?;
         let (folder, before) = (self.remote_id(&self.topic_by_id(topic_id)?.name)?.number.cast_signed(), &state.tiered_start);
         let is_current = (Some(broker), start.leader_epoch, start.folder) == (state.leader, state.leader_epoch, folder);
+        // The leader may not have read its previous request yet.
+        start.has_manifest |= before.has_manifest && before.folder == folder;
         let is_newer = (start.folder, start.leader_epoch, start.offset, start.has_manifest)
             > (before.folder, before.leader_epoch, before.offset, before.has_manifest);
         let change = PartitionChangeRecord { partition_id: partition_index, topic_id, klamm_tiered_start: start, ..Default::default() };

@@ -102,7 +102,9 @@ impl Generations {
         let found = || names.iter().filter_map(|name| Generation::parse(name));
         let oldest = self.written.first().unwrap_or(&self.next).number;
         let has_foreign = found().any(|it| it.number >= oldest && !self.is_own(it));
-        let is_identified = if self.has_written() { found().any(|it| self.is_own(it)) } else { names.iter().any(|name| name == "catalog") };
+        // The announced one may have been written to a bucket that was swapped in just before.
+        let is_identified =
+            if self.has_written() { found().any(|it| self.written.contains(&it)) } else { names.iter().any(|name| name == "catalog") };
         if self.is_taking_over() {
             Ownership::Unclaimed
         } else if has_foreign && !mutant!(ForeignWriterIgnored) {
@@ -160,6 +162,7 @@ mod tests {
             (&[(1, 11), (3, 13), (4, 14)], Ownership::Own),
             (&[(2, 12)], Ownership::Own),
             (&[(1, 11)], Ownership::Missing),
+            (&[(1, 11), (4, 14)], Ownership::Missing),
             (&[], Ownership::Missing),
             (&[(3, 13), (4, 99)], Ownership::Foreign),
             (&[(8, 18), (9, 19)], Ownership::Foreign),

@@ -39,8 +39,13 @@ pub(super) fn open(url: &Url, options: &Options, timeout: &str, secrets: &Secret
 fn s3(options: &Options) -> Result<AmazonS3Builder, String> {
     let options = parse::<S3Key>(options)?;
     let has = |key| options.iter().any(|(set, _)| *set == key);
-    // A session token belongs to the keys in the environment.
-    let variables = variables("AWS_").filter(|(key, _)| !(*key == S3Key::Token && has(S3Key::AccessKeyId)));
+    // A session token belongs to the keys in the environment, and the library prefers those keys to a web identity.
+    let hidden: &[S3Key] = match (has(S3Key::AccessKeyId), has(S3Key::WebIdentityTokenFile)) {
+        (true, _) => &[S3Key::Token],
+        (false, true) => &[S3Key::AccessKeyId, S3Key::SecretAccessKey, S3Key::Token],
+        (false, false) => &[],
+    };
+    let variables = variables("AWS_").filter(|(key, _)| !hidden.contains(key));
     let mut builder = variables.fold(AmazonS3Builder::new(), |builder, (key, value)| builder.with_config(key, value));
     // Signing the payload takes a SHA-256 of it, which costs many times as much as a CRC. The signature covers the CRC's header.
     if !has(S3Key::UnsignedPayload) && std::env::var_os("AWS_UNSIGNED_PAYLOAD").is_none() {
@@ -65,9 +70,9 @@ fn google(options: &Options) -> Result<GoogleCloudStorageBuilder, String> {
 }
 
 fn azure(options: &Options) -> Result<MicrosoftAzureBuilder, String> {
-    use AzureConfigKey::{AccessKey, ClientSecret, FederatedTokenFile, MsiEndpoint, SasKey, Token};
+    use AzureConfigKey::{AccessKey, ClientSecret, FederatedTokenFile, MsiEndpoint, SasKey, Token, UseAzureCli};
     let variables = variables("AZURE_").chain(std::env::var("IDENTITY_ENDPOINT").ok().map(|endpoint| (MsiEndpoint, endpoint)));
-    let settings = combine(variables, options, &[AccessKey, ClientSecret, FederatedTokenFile, SasKey, Token])?;
+    let settings = combine(variables, options, &[AccessKey, ClientSecret, FederatedTokenFile, SasKey, Token, UseAzureCli])?;
     let builder = settings.into_iter().fold(MicrosoftAzureBuilder::new(), |builder, (key, value)| builder.with_config(key, value));
     Ok(if is_plain_http(builder.get_config_value(&AzureConfigKey::Endpoint))? { builder.with_allow_http(true) } else { builder })
 }

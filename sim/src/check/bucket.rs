@@ -6,7 +6,7 @@ use super::replica::Held;
 use crate::plan::current::Plan;
 use crate::plan::{Retention, TieringKnobs};
 use crate::workload::tiering::Uploaded;
-use crate::world::bucket::{Bucket, Change, Objects};
+use crate::world::bucket::{Bucket, Change, Objects, parse_key};
 use klamm_core::broker::View;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::config::TopicConfig;
@@ -74,12 +74,6 @@ struct History {
     config: Option<TopicConfig>,
     /// The size of each batch that any replica has had. Retention also counts those that are not committed.
     sizes: SortedMap<(Offset, LeaderEpoch), u32>,
-}
-
-/// The partition and the rest of a key.
-fn parse(key: &str) -> Option<((RemoteTopicId, PartitionIndex), &str, &str)> {
-    let [name, kind, index, topic] = key.rsplitn(4, '/').collect::<Vec<_>>()[..] else { return None };
-    Some(((RemoteTopicId::parse(topic)?, PartitionIndex(index.parse().ok()?)), kind, name))
 }
 
 fn is_needed(manifest: &Manifest, kind: &str, name: &str) -> bool {
@@ -192,7 +186,11 @@ impl Oracle {
         let is_tiered = || view.image().properties(&Resource::topic(&partition.topic)).get(ORIGIN) == Some(&Origin::Created.to_string());
         let end = self.uploaded(partition.id);
         let recorded = self.recorded_start(partition.id);
-        if is_current && start > end.max(recorded) && is_tiered() && !self.may_lose(&self.newest.1, partition.id) {
+        let tiers = self.tiers.as_ref().filter(|_| is_current && start > end.max(recorded));
+        if let Some(tiers) = tiers.filter(|tiers| !is_tiered() && self.is_expired(tiers, partition.id, end..start)) {
+            // If the topic is tiered later, a fetch of these records waits for the first manifest, like one of uploaded records.
+            tiers.uploaded.raise(&partition.topic, partition.id.index, start);
+        } else if tiers.is_some() && is_tiered() && !self.may_lose(&self.newest.1, partition.id) {
             return Err(format!("the local log starts at {start}, but the bucket has only the records below {end}"));
         }
         let mut folders = self.tiers.iter().flat_map(|tiers| tiers.folders.iter());
@@ -234,7 +232,7 @@ impl Oracle {
     }
 
     fn see_change(&mut self, tiers: &mut Tiers, objects: &mut Objects, key: &str, change: Change) -> Verdict {
-        let Some((folder, kind, name)) = parse(key) else { return Ok(()) };
+        let Some((folder, kind, name)) = parse_key(key) else { return Ok(()) };
         let Some((topic, _)) = self.newest.1.tiered_topics().find(|(_, id)| *id == folder.0) else { return Ok(()) };
         let (topic, is_needed) = (topic.to_owned(), tiers.folders.get(&folder).is_some_and(|it| is_needed(&it.manifest, kind, name)));
         let verdict = match change {
@@ -369,7 +367,7 @@ impl Oracle {
         }
         tiers.bucket.at(tiers.now, |objects| {
             let (mut versions, mut generations) = (SortedMap::new(), 0);
-            let mut is_leaked = |key: &&String| match parse(key) {
+            let mut is_leaked = |key: &&String| match parse_key(key) {
                 Some((folder, kind, name)) => !live.contains_key(&folder.0) || !is_needed(&tiers.folders[&folder].manifest, kind, name),
                 None if key.split_once('/').is_some_and(|(_, name)| Generation::parse(name).is_some()) => {
                     generations += 1;

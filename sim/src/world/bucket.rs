@@ -5,7 +5,10 @@ use crate::plan::{SECOND, TieringKnobs, WrongBucket};
 use crate::random::Random as _;
 use bytes::Bytes;
 use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::remote::{Generation, Inspection, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
+use klamm_core::config::remote::RemoteTopicId;
+use klamm_core::id::{Offset, PartitionIndex};
+use klamm_core::remote::layout::PartitionDir;
+use klamm_core::remote::{Generation, Inspection, Manifest, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
 use klamm_core::rng::{self, Rng};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -20,6 +23,12 @@ pub(crate) enum Change {
     Created,
     Replaced,
     Deleted,
+}
+
+/// The partition and the rest of a key.
+pub(crate) fn parse_key(key: &str) -> Option<((RemoteTopicId, PartitionIndex), &str, &str)> {
+    let [name, kind, index, topic] = key.rsplitn(4, '/').collect::<Vec<_>>()[..] else { return None };
+    Some(((RemoteTopicId::parse(topic)?, PartitionIndex(index.parse().ok()?)), kind, name))
 }
 
 /// The content of a bucket.
@@ -129,6 +138,15 @@ impl Objects {
         self.by_key.insert(key.to_owned(), content.into());
     }
 
+    /// What another cluster leaves that has written more records, and deleted all.
+    fn delete_all_records(&mut self) {
+        let folders: SortedSet<_> = self.keys().filter_map(|key| Some(parse_key(key)?.0)).collect();
+        for dir in folders.into_iter().map(|(topic, index)| PartitionDir::new(topic, index)) {
+            self.delete(self.below(&dir.manifests()).chain(self.below(&dir.segments())).cloned().collect());
+            drop(self.perform(Manifest::empty(Offset(1_000_000)).copy_to(dir)));
+        }
+    }
+
     /// The cluster's folder, and its newest generation.
     fn newest_generation(&self) -> Option<(&str, Generation)> {
         self.keys().filter_map(|key| key.split_once('/')).filter_map(|(owner, name)| Some((owner, Generation::parse(name)?))).max()
@@ -236,6 +254,9 @@ impl State {
         };
         if kind == WrongBucket::Taken {
             wrong.put(format!("{owner}/{}", Generation { number: newest.number + 1_000, token: 0 }), Bytes::new());
+            if newest.token.is_multiple_of(2) {
+                wrong.delete_all_records();
+            }
         } else if wrong.newest_generation().map_or(0, |(_, it)| it.number) + 3 > newest.number {
             return None;
         }

@@ -59,7 +59,12 @@ fn relate(log: &Log, manifest: &Manifest) -> Relation {
         let has_same_epoch = || log.epochs().at(segment.end.plus(-1)).is_none_or(|epoch| epoch == segment.last_epoch);
         segment.end <= log.start() || (segment.end <= log.end() && has_same_epoch())
     };
-    if (manifest.end() <= log.end() && manifest.segments().back().is_none_or(is_shared)) || mutant!(RemoteDivergenceIgnored) {
+    // An earlier leader cannot have deleted the records of a later one.
+    let epoch = manifest.leader_epoch();
+    let is_start_shared = epoch.0 < 0 || manifest.start() <= log.epochs().end_of(epoch, log.end()).1.max(log.start());
+    if (manifest.end() <= log.end() && is_start_shared && manifest.segments().back().is_none_or(is_shared))
+        || mutant!(RemoteDivergenceIgnored)
+    {
         return Relation::Continues;
     }
     if log.epochs().latest() <= Some(manifest.data_epoch()) {
@@ -128,7 +133,7 @@ impl Tiering {
             } else if writer.has_update(replicas, id) {
                 let Some(manifest) = replicas.manifest(id) else { continue };
                 writer.state = State::Committing;
-                let (start, complete) = (replicas.recorded_start(id), writer.uploads.iter().take_while(|it| it.1));
+                let (start, complete) = (replicas.next_manifest_start(id), writer.uploads.iter().take_while(|it| it.1));
                 // After a clean election, earlier leaders have deleted only records from before this epoch.
                 let deleted =
                     |leader: &Leader| leader.isr().and_then(|isr| isr.highest_start(leader.log.start())).unwrap_or(leader.epoch_start);
@@ -176,7 +181,7 @@ impl Tiering {
                 Err(_) if mutant!(CommitNotRetried) && state == State::Committing => Ok(None),
                 Err(why) if !mutant!(FailedCommitTrusted) => {
                     if why != RemoteFault::Exists {
-                        self.on_refused(cx, replicas, id, update.start());
+                        self.on_refused(cx, replicas, id, update.start().min(replicas.next_manifest_start(id)));
                     }
                     Err(format!("cannot write {}: {why}", dir.manifest(update.sequence())))
                 }
@@ -226,7 +231,9 @@ impl Tiering {
             self.waiting.push(id);
         }
         if writer.loaded_from != Some(Ownership::Own) {
-            found.into_iter().for_each(|manifest| replicas.set_manifest(cx, id, dir, manifest));
+            if let Some(manifest) = found.filter(|_| replicas.manifest(id).is_none()) {
+                replicas.set_manifest(cx, id, dir, manifest, false);
+            }
             return Ok(None);
         }
         let ready = replicas.log(id).zip(replicas.tiered_topic(id).map(|topic| topic.origin));
@@ -259,15 +266,15 @@ impl Tiering {
             cx.warn(format!("{}: rebuilt the manifest from its segments: {why}", log.name()));
         }
         drop_replaced(cx, &mut manifest, log, lost);
-        let (start, recorded) = (manifest.start_with(log.start()), replicas.recorded_start(id));
+        let (start, recorded) = (manifest.start_with(log.start()), replicas.next_manifest_start(id));
         if manifest.end().max(recorded) < start {
             let (name, end) = (log.name(), manifest.end());
             cx.warn(format!("{name}: the log now starts at {start}, because offsets {end} to {start} were deleted before it was tiered"));
         }
         writer.gap = manifest.gaps(log.start()).last().filter(|gap| gap.end > start);
-        writer.has_compared |= relate(log, &manifest) == Relation::Continues;
+        writer.has_compared = relate(log, &manifest) == Relation::Continues;
         let is_blocked = !may_write || writer.refused_commits >= REFUSALS_BEFORE_DELETION;
-        replicas.set_manifest(cx, id, dir, manifest);
+        replicas.set_manifest(cx, id, dir, manifest, true);
         if is_blocked && replicas.awaits_manifest(image, id) {
             probe!("a leader serves after an unclean election before it can claim the manifest");
             self.continue_manifest(cx, image, replicas, id);

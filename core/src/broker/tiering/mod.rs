@@ -235,7 +235,7 @@ impl Tiering {
     /// Queues a writer's next steps.
     fn advance(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, id: PartitionId) {
         let Some((writer, folder)) = self.writers.get_mut(&id).zip(replicas.tiered_topic(id).map(|topic| topic.id)) else { return };
-        replicas.follow_recorded_start(cx, image, id);
+        replicas.follow_recorded_start(cx, image, id, writer.is_claimed());
         replicas.request_start(id, folder, writer.epoch, writer.is_claimed());
         if writer.not_before > cx.now() || replicas.log(id).is_none() {
             return;

@@ -33,6 +33,8 @@ enum Step {
     /// The generation is written next.
     Prune(Generation),
     Put(Generation),
+    /// Shows whether the generation has reached the right bucket.
+    Confirm(Listing, Generation),
 }
 
 #[derive(Clone, Debug)]
@@ -240,9 +242,15 @@ impl BucketOwner {
             }
             (Step::Put(next), Ok(_)) => {
                 self.refusals = 0;
-                cx.set_written_generation(next);
-                Ok(None)
+                let (op, listing) = self.list(cx);
+                Ok(Some((op, Step::Confirm(listing, next))))
             }
+            (Step::Confirm(listing, next), outcome) => self.on_listed(cx, image, &listing, outcome).map(|names| {
+                if self.ownership() != Some(Ownership::Foreign) && names.contains(&next.to_string()) {
+                    cx.set_written_generation(next);
+                }
+                None
+            }),
         };
         match next {
             Ok(Some((op, step))) => self.steps.insert(cx.remote(op), step),

@@ -39,7 +39,7 @@ pub(super) struct Writer {
     pub(super) state: State,
     /// What was known of the bucket when the manifest began to load.
     pub(super) loaded_from: Option<Ownership>,
-    /// Some attempt has found that the log continues the manifest.
+    /// The log continues the manifest that was loaded last, which is from the cluster's own bucket.
     pub(super) has_compared: bool,
     /// The segments that are not committed, in order, each with whether its upload is complete.
     pub(super) uploads: VecDeque<(RemoteSegment, bool)>,
@@ -160,7 +160,7 @@ impl Writer {
     }
 
     pub(super) fn has_update(&self, replicas: &ReplicaManager, id: PartitionId) -> bool {
-        let lists_deleted = || replicas.manifest(id).is_some_and(|manifest| manifest.start() < replicas.recorded_start(id));
+        let lists_deleted = || replicas.manifest(id).is_some_and(|manifest| manifest.start() < replicas.next_manifest_start(id));
         let must_delete = || lists_deleted() && (replicas.has_trimmed_manifest(id) || !self.expects_commit(replicas, id));
         self.state == State::Active && (self.uploads.front().is_some_and(|it| it.1) || self.checks_orphans || must_delete())
     }

@@ -139,14 +139,14 @@ fn tiering_an_existing_topic_bumps_its_leader_epochs_once() {
 fn only_the_current_leader_moves_a_log_start_and_only_a_later_one_lowers_it() {
     let mut cluster = with_bucket();
     create(&mut cluster);
-    let id = PartitionId { topic: cluster.bench.image.topic("t").unwrap().id, index: PartitionIndex(0) };
+    let id = PartitionId { topic: cluster.bench.controller.image().topic("t").unwrap().id, index: PartitionIndex(0) };
     let ask = |cluster: &mut Cluster, broker, folder, epoch, offset| {
         let start = KlammTieredStart { folder, offset: Offset(offset), leader_epoch: LeaderEpoch(epoch), has_manifest: true };
         let request = KlammStartRequest { topic_id: id.topic, partition_index: id.index, start };
         cluster
             .bench
             .run(|it| Plan { records: it.image.record_tiered_start(BrokerId(broker), &request).into_iter().collect(), response: () });
-        cluster.bench.image.tiered_start(id).map(|start| start.offset.0)
+        cluster.bench.controller.image().tiered_start(id).map(|start| start.offset.0)
     };
     assert_eq!(ask(&mut cluster, 1, 1, 0, 10), Some(10));
     for (broker, folder, epoch, offset) in [(2, 1, 0, 20), (1, 2, 0, 20), (1, 1, 1, 20), (1, 1, 0, 5)] {
@@ -159,5 +159,5 @@ fn only_the_current_leader_moves_a_log_start_and_only_a_later_one_lowers_it() {
 
     assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "false"), ("remote.log.delete.on.disable", "true")]), "");
     assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "true")]), "");
-    assert_eq!(cluster.bench.image.tiered_start(id), None);
+    assert_eq!(cluster.bench.controller.image().tiered_start(id), None);
 }

@@ -7,7 +7,7 @@ use crate::sys::fs::{AnyFs, is_full};
 use std::io;
 
 /// Empty folders that stop an older release, which would overlook the journal. Each release reads the second as a file before it changes anything.
-/// The first tells the operator why that fails, and keeps Kafka from taking the second for a clean shutdown.
+/// The first shows the reason in a listing, and keeps Kafka from taking the second for a clean shutdown.
 const GUARDS: [&str; 2] = ["journal-needs-a-newer-release.pending.tmp", CLEAN_FILE];
 
 /// Keeps older releases from starting on the directory, and renames the journal files that they have left.

@@ -218,3 +218,36 @@ fn a_lost_or_corrupt_segment_is_uploaded_again_before_its_local_records_go() {
         tiered.assert_reads("--from-beginning", 0..end);
     }
 }
+
+#[test]
+fn a_trim_in_the_bucket_of_a_copy_deletes_nothing_in_the_original() {
+    let mut original = Tiered::start("tiered-trimmed-copy-original");
+    original.produce(0..20);
+    original.await_only_remote(20);
+    let (site, settings) = (original.site.path(""), std::fs::read_to_string(original.site.path("server.properties")).unwrap());
+    let staging = Site::new("tiered-trimmed-copy", settings.replace("/bucket\n", "/copy\n"));
+    original.node.signal(Signal::STOP);
+    copy(&site.join("data"), &staging.path("data"));
+    copy(&site.join("bucket"), &site.join("copy"));
+    original.node.signal(Signal::CONT);
+    let mut node = staging.serve();
+    let staging = Tiered { address: node.address(), node, site: staging, terminal: Site::new("tiered-trimmed-copy-terminal", "") };
+    staging.produce(20..60);
+    staging.run("topic trim t --before 50").unwrap();
+    staging.await_only_remote(60);
+    drop(staging);
+
+    std::fs::rename(site.join("bucket"), site.join("volume")).unwrap();
+    original.produce(20..40);
+    original.until("an upload fails", || original.metric("klamm_remote_failing_partitions") == 1);
+    std::fs::rename(site.join("copy"), site.join("bucket")).unwrap();
+    for _ in 0..2 {
+        original.await_problem("another copy of this cluster");
+        assert_eq!([EARLIEST, EARLIEST_LOCAL].map(|time| original.offset(time)), [Some(0), Some(20)]);
+        original.crash_and_restart();
+    }
+    std::fs::rename(site.join("bucket"), site.join("copy")).unwrap();
+    std::fs::rename(site.join("volume"), site.join("bucket")).unwrap();
+    original.await_only_remote(40);
+    original.assert_reads("--from-beginning", 0..40);
+}

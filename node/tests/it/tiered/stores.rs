@@ -199,6 +199,7 @@ fn credentials_in_the_file_are_never_mixed_with_those_in_the_environment() {
         (s3.to_owned(), &["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"][..]),
         (s3_keys.clone(), &["file"]),
         (format!("{s3_keys}\nrsm.config.session.token=SECRET-token"), &["file", "token"]),
+        (format!("{s3}\nrsm.config.web.identity.token.file=missing\nrsm.config.role.arn=role\nrsm.config.endpoint.url.sts=URL"), &[]),
         (azure.to_owned(), &["AZURE_STORAGE_TOKEN"]),
         (format!("{azure}\nrsm.config.sas.token=sig=SECRET-file"), &["file"]),
         (google.to_owned(), &["GOOGLE_BEARER_TOKEN"]),
@@ -216,4 +217,25 @@ fn credentials_in_the_file_are_never_mixed_with_those_in_the_environment() {
         assert_eq!(Vec::from_iter(found), sent, "{settings}");
         assert!(!node.output().contains("SECRET"), "{}", node.output());
     }
+}
+
+#[test]
+fn a_generation_that_reaches_another_bucket_does_not_identify_it() {
+    let mock = Mock::start();
+    let tiered = mock.tiered("tiered-swap-before-generation", "");
+    tiered.produce(0..20);
+    tiered.await_only_remote(20);
+    let (sender, right) = std::sync::mpsc::channel();
+    let mut sender = Some(sender);
+    mock.inject(move |call, objects| {
+        sender.take_if(|_| call.is(Op::Put, "/generation-")).map(|it| it.send(std::mem::take(objects))).and(None)
+    });
+    let right = right.recv().unwrap();
+    tiered.produce(20..40);
+    tiered.until("health reports it", || tiered.run("cluster health").is_err_and(|report| report.contains("is missing or outdated")));
+    assert_eq!(mock.objects("/segments/"), 0);
+
+    mock.state().objects = right;
+    tiered.await_only_remote(40);
+    tiered.assert_reads("--from-beginning", 0..40);
 }

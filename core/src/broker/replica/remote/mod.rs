@@ -40,6 +40,8 @@ const RECHECK: Duration = Duration::from_millis(100);
 struct RemoteLog {
     dir: PartitionDir,
     manifest: Manifest,
+    /// It is from a bucket that this cluster has written last. Any other only locates segments.
+    is_own: bool,
     /// The leader epoch in which the local log was found, or made, to continue the manifest.
     verified_in: Option<LeaderEpoch>,
 }
@@ -103,6 +105,7 @@ impl ReplicaManager {
             return;
         }
         let (remote, mut has_new_defaults) = (&mut self.remote, false);
+        remote.starts.is_manifest_first = image.lacks_tiered_starts(cx.controller().map(|(id, _)| *id));
         let configure = |topics: &mut SortedMap<Uuid, TieredTopic>, name: &str| {
             let Some(topic) = image.topic(name) else { return };
             match TieredTopic::new(image.properties(&Resource::topic(name)), image.layers(cx.config())) {
@@ -170,18 +173,22 @@ impl ReplicaManager {
         self.remote_log(id).map(|log| &log.manifest)
     }
 
+    fn own_manifest(&self, id: PartitionId) -> Option<&Manifest> {
+        self.remote_log(id).filter(|log| log.is_own).map(|log| &log.manifest)
+    }
+
     /// Where an empty follower starts. If it skips what is uploaded (KIP-1023) and then leads, the other replicas delete those records unchecked.
     pub(crate) fn replication_start(&self, id: PartitionId, log: &Log, high: Offset) -> Offset {
         let may_skip = self.remote.skips_uploaded && self.tiered_topic(id).is_some_and(|topic| !topic.keeps_all_locally);
-        let manifest = self.manifest(id).filter(|manifest| may_skip && manifest.rebuilt().is_none());
+        let manifest = self.own_manifest(id).filter(|manifest| may_skip && manifest.rebuilt().is_none());
         manifest.map_or(log.start(), |manifest| manifest.end().min(high).max(log.start()))
     }
 
     /// Serves reads from a manifest that was just loaded.
-    pub(crate) fn set_manifest(&mut self, cx: &mut Context, id: PartitionId, dir: PartitionDir, manifest: Manifest) {
+    pub(crate) fn set_manifest(&mut self, cx: &mut Context, id: PartitionId, dir: PartitionDir, manifest: Manifest, is_own: bool) {
         let verified_in = self.remote_log(id).and_then(|log| log.verified_in);
         self.remote.cache.forget(id);
-        self.remote.logs.insert(id, RemoteLog { dir, manifest, verified_in });
+        self.remote.logs.insert(id, RemoteLog { dir, manifest, is_own, verified_in });
         self.events.push_back(ReplicaEvent::LowWatermarksChanged);
         self.wake_remote_readers(cx, id);
     }
@@ -237,7 +244,7 @@ impl ReplicaManager {
         match (self.log_start(id, log), self.remote_segment(id, offset).filter(|_| !is_lost)) {
             (start, _) if offset < start.unwrap_or_default() => RemoteRead::Deleted,
             (None, _) => RemoteRead::Pending,
-            (Some(_), None) if self.manifest(id).is_none() => RemoteRead::Pending,
+            (Some(_), None) if self.own_manifest(id).is_none() => RemoteRead::Pending,
             (Some(_), None) => RemoteRead::Gap,
             (Some(_), Some(_)) => self.remote.cache.block(id, offset).map_or(RemoteRead::Pending, RemoteRead::Cached),
         }

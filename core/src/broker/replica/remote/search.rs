@@ -121,7 +121,11 @@ impl ReplicaManager {
         let is_match = |segment: &&RemoteSegment| segment.max_timestamp >= time;
         let found = remote.manifest.segments_from(from).take_while(|segment| segment.base < log.start()).find(is_match);
         // The match may have been among lost records.
-        if remote.manifest.gaps(found.map_or(log.start(), |segment| segment.base)).any(|gap| gap.end > from) {
+        let has_gap = remote.manifest.gaps(found.map_or(log.start(), |segment| segment.base)).any(|gap| gap.end > from);
+        if !remote.is_own && (has_gap || from < remote.manifest.start()) {
+            return Next::Wait;
+        }
+        if has_gap {
             self.finish_search(search, Err(StoreFault::Gone));
             return Next::Submitted;
         }

@@ -3,6 +3,8 @@
 //! ```text
 //!   retention, DeleteRecords ──► heartbeat ──► metadata log ──► clients, the local log, the manifest, the segments
 //! ```
+//!
+//! Beside an older release the manifest comes first, and the metadata log repeats its start.
 
 use super::super::ReplicaManager;
 use super::super::events::ReplicaEvent;
@@ -31,8 +33,10 @@ struct Start {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Starts {
     partitions: SortedMap<PartitionId, Start>,
-    /// What the metadata lacks. Heartbeats repeat it.
+    /// The starts that are not recorded yet. Heartbeats repeat them.
     requests: SortedMap<PartitionId, KlammTieredStart>,
+    /// A broker or the active controller runs an older release.
+    pub(super) is_manifest_first: bool,
 }
 
 impl Starts {
@@ -75,7 +79,14 @@ impl ReplicaManager {
         start.recorded.offset.min(log.epochs().end_of(start.recorded.leader_epoch, log.end()).1)
     }
 
-    /// The offset from which the bucket must have the uploaded records, if the metadata knows that it has had a manifest that is not provisional.
+    /// The log start offset that the next manifest should have.
+    pub(crate) fn next_manifest_start(&self, id: PartitionId) -> Offset {
+        let start = self.remote.starts.partitions.get(&id).filter(|_| self.remote.starts.is_manifest_first);
+        let wanted = start.zip(self.leader(id)).map_or(Offset::ZERO, |(start, leader)| start.wanted.min(leader.high()));
+        self.recorded_start(id).max(wanted)
+    }
+
+    /// The offset from which the bucket must have the uploaded records. `None` until a manifest that is not provisional is recorded.
     pub(crate) fn bucket_start(&self, id: PartitionId) -> Option<Offset> {
         self.remote.starts.partitions.get(&id).filter(|start| start.recorded.has_manifest).map(|start| start.recorded.offset)
     }
@@ -86,14 +97,15 @@ impl ReplicaManager {
             return Some(log.start());
         }
         let recorded = self.recorded_start(id);
-        match self.manifest(id) {
+        match self.own_manifest(id) {
             Some(manifest) => Some(manifest.start_with(log.start()).max(recorded).min(log.start())),
-            None => (self.bucket_start(id).is_some() || recorded >= log.start()).then_some(recorded.min(log.start())),
+            None => (self.bucket_start(id).is_some() || self.manifest(id).is_some() || recorded >= log.start())
+                .then_some(recorded.min(log.start())),
         }
     }
 
-    /// Applies the start that the metadata has for a partition that this broker leads.
-    pub(crate) fn follow_recorded_start(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
+    /// Applies the start that the metadata has for a partition that this broker leads. With `is_claimed`, this leader has committed the manifest.
+    pub(crate) fn follow_recorded_start(&mut self, cx: &mut Context, image: &Image, id: PartitionId, is_claimed: bool) {
         let is_earlier = |start: &KlammTieredStart| image.partition(id).is_some_and(|state| start.leader_epoch < state.leader_epoch);
         let recorded = image.tiered_start(id).filter(|start| !(mutant!(RecordedStartIgnored) && is_earlier(start))).cloned();
         let (start, recorded) = (self.remote.starts.partitions.entry(id).or_default(), recorded.unwrap_or_default());
@@ -104,17 +116,19 @@ impl ReplicaManager {
             self.table.get_mut(id);
         }
         let Some(leader) = self.leader(id) else { return };
-        let start = self.recorded_start(id).min(leader.high());
+        let committed = self.manifest(id).filter(|_| is_claimed && self.remote.starts.is_manifest_first);
+        let start = self.recorded_start(id).max(committed.map_or(Offset::ZERO, |manifest| manifest.start())).min(leader.high());
         if start > leader.log.start() {
             self.advance_log_start(cx, id, start);
         }
     }
 
-    /// Has the next heartbeat ask for the start that is wanted. With `is_claimed`, this leader has committed the manifest.
+    /// Updates the partition's request for the next heartbeat.
     pub(crate) fn request_start(&mut self, id: PartitionId, folder: RemoteTopicId, leader_epoch: LeaderEpoch, is_claimed: bool) {
         let request = self.leader(id).zip(self.remote.starts.partitions.get(&id)).and_then(|(leader, Start { recorded, wanted, .. })| {
             let committed = self.manifest(id).filter(|_| is_claimed);
-            let wanted = committed.map_or(*wanted, |manifest| manifest.start().max(*wanted));
+            let wanted = if self.remote.starts.is_manifest_first { Offset::ZERO } else { *wanted };
+            let wanted = committed.map_or(wanted, |manifest| manifest.start().max(wanted));
             let offset = self.recorded_start(id).max(wanted.min(leader.high()));
             let has_manifest = recorded.has_manifest || committed.is_some_and(|manifest| !manifest.is_provisional());
             let request = KlammTieredStart { folder: folder.number.cast_signed(), offset, leader_epoch, has_manifest };
@@ -132,7 +146,8 @@ impl ReplicaManager {
 
     /// Whether a later leader would tell the uploaded records from the deleted ones, without the local log.
     pub(crate) fn is_start_recorded(&self, id: PartitionId) -> bool {
-        self.bucket_start(id) == Some(self.recorded_start(id))
+        let Some(Start { recorded, .. }) = self.remote.starts.partitions.get(&id) else { return false };
+        recorded.offset == self.recorded_start(id) && (recorded.has_manifest || self.remote.starts.is_manifest_first)
     }
 
     pub(crate) fn start_requests(&self) -> Vec<KlammStartRequest> {
