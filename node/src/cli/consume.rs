@@ -343,6 +343,8 @@ impl Consume {
                 return Err(super::ask::refusal("cannot consume", error, None));
             }
             Event::Refused { error } => return Err(super::ask::refusal("cannot join the consumer group", error, None)),
+            // It was fetched ahead of the last record that is asked for.
+            Event::Corrupt { .. } if self.left(&printer) == 0 => {}
             Event::Corrupt { part, at } => {
                 let advice = "try again. If it stays so, see `klamm cluster health` and docs/RECOVERY.md";
                 return Err(format!("{part}: the record batch at offset {at} is invalid or lost; {advice}"));
