@@ -162,9 +162,9 @@ impl Manifest {
         self.header.is_provisional
     }
 
-    /// Ends the provisional state, with the next commit also in the bucket.
-    pub(crate) fn confirm(&mut self) {
-        self.header.is_provisional = false;
+    /// It reaches the bucket with the next commit.
+    pub(crate) fn set_provisional(&mut self, is_provisional: bool) {
+        self.header.is_provisional = is_provisional;
     }
 
     /// The log start offset, for a leader whose local log starts at `local_start`. If that is beyond a provisional manifest, the records below it

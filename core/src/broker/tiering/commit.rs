@@ -250,9 +250,8 @@ impl Tiering {
             None if is_provisional => Manifest::provisional(log.start()),
             None => Manifest::empty(replicas.recorded_start(id)),
         };
-        if !is_provisional {
-            manifest.confirm();
-        }
+        let is_lost = manifest.rebuilt().is_some() && manifest.segments().is_empty();
+        manifest.set_provisional(is_provisional && (manifest.is_provisional() || is_lost));
         if manifest.lineage() != lineage {
             take_over(cx, &mut manifest, log, lineage, epoch);
         }
