@@ -3,10 +3,15 @@
 use crate::answer;
 use crate::bench::Bench;
 use crate::trio::Trio;
-use klamm_core::broker::Alert;
+use klamm_core::broker::{Alert, Broker};
+use klamm_core::config::limits::Limit;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{ConnId, Offset};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
+use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use std::time::Duration;
 
 const DAY_MS: i64 = 86_400_000;
@@ -134,4 +139,61 @@ fn records_with_old_timestamps_stay_for_the_retention_or_a_day() {
         bench.later(2 * CHECKS);
         assert_eq!(start(&mut bench), Offset(1));
     }
+}
+
+const COORDINATORS: &[(&str, &str)] = &[
+    ("offsets.topic.num.partitions", "1"),
+    ("offsets.retention.check.interval.ms", "1000"),
+    ("transaction.state.log.num.partitions", "1"),
+    ("transaction.remove.expired.transaction.cleanup.interval.ms", "1000"),
+];
+
+/// Commits an offset and initializes a transactional id, with a few attempts. `ask` gets the coordinator's topic.
+fn use_coordinators(mut ask: impl FnMut(Option<&str>, i16, Request) -> Response) {
+    let partitions = vec![OffsetCommitRequestPartition::default()];
+    let topics = vec![OffsetCommitRequestTopic { name: "t".to_owned(), partitions, ..Default::default() }];
+    let init = InitProducerIdRequest { transactional_id: Some("id".to_owned()), transaction_timeout_ms: 1000, ..Default::default() };
+    for key_type in [0, 1] {
+        ask(None, 3, FindCoordinatorRequest { key: "any".to_owned(), key_type, ..Default::default() }.into());
+    }
+    ask(Some("__consumer_offsets"), 9, OffsetCommitRequest { group_id: "g".to_owned(), topics, ..Default::default() }.into());
+    assert!((0..3).any(|_| answer!(InitProducerId, ask(Some("__transaction_state"), 4, init.clone().into())).error_code == E::NONE));
+}
+
+/// Its groups and transactional ids.
+fn coordinated(broker: &Broker) -> usize {
+    let view = broker.view();
+    let groups: usize = view.limit_usage().iter().filter(|usage| usage.limit == Limit::Groups).map(|usage| usage.used).sum();
+    groups + view.transaction_gauges().ids
+}
+
+#[test]
+fn offsets_and_transactional_ids_expire_by_the_clusters_time() {
+    let mut trio = Trio::new(COORDINATORS);
+    trio.create("t", 3, &[]);
+    use_coordinators(|topic, version, request| {
+        trio.pass(CHECKS);
+        trio.ask(topic.map_or(1, |topic| trio.leader(topic)), version, request)
+    });
+    let mut left_after = |errors: [i64; 3]| {
+        (1..=3).zip(errors).for_each(|(node, days)| trio.set_clock_error(node, days * DAY_MS));
+        trio.pass(6 * CHECKS);
+        (1..=3).map(|node| coordinated(trio.broker(node))).sum::<usize>()
+    };
+    let errors = [[8, 0, 0], [0; 3], [0, 8, 0], [0; 3], [0, 0, 8], [0; 3], [8; 3]];
+    assert_eq!(errors.map(&mut left_after), [2, 2, 2, 2, 2, 2, 0]);
+}
+
+#[test]
+fn a_lone_node_keeps_offsets_and_transactional_ids_during_a_probation() {
+    let mut bench = Bench::new(COORDINATORS);
+    create(&mut bench, "-1");
+    use_coordinators(|_, version, request| bench.ask(version, request));
+    bench.step_clock(30 * DAY_MS);
+    let left = [Duration::ZERO, 23 * HOUR, 2 * HOUR].map(|time| {
+        bench.later(time);
+        bench.pass(6 * CHECKS);
+        coordinated(&bench.broker)
+    });
+    assert_eq!(left, [2, 2, 0]);
 }

@@ -71,7 +71,7 @@ async fn delete(address: &str) {
 }
 
 /// Sends one record of `bytes` to each partition, in one request.
-async fn produce(address: &str, partitions: i32, time: Timestamp, bytes: usize) {
+pub(crate) async fn produce(address: &str, partitions: i32, time: Timestamp, bytes: usize) {
     let mut builder = BatchBuilder::new(Compression::None, None);
     builder.push(time, &Payload { key: None, value: Some(vec![7; bytes].into()), headers: Vec::new() });
     let batch = Bytes::from(builder.finish(Identity::NONE).pieces().cloned().collect::<Vec<_>>().concat());

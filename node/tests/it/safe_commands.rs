@@ -151,6 +151,10 @@ fn a_time_never_passes_over_records_whose_age_is_unknown() {
     node.assert_fails("group reset g mixed --to -7d", "", "the record at offset 1");
     assert_eq!(node.partition("mixed")["start"], 0);
 
+    node.ok("topic trim t --before 100");
+    crate::tiered::block_on(crate::resources::produce(&node.address, 1, klamm_core::time::Timestamp::NONE, 1));
+    node.assert_fails("topic trim t --before -7d", "", "the record at offset 100");
+
     node.ok("topic create dated -c retention.ms=-1");
     node.feed("produce dated -f json", &format!("{}\r{}\r", lines[0], lines[2])).unwrap();
     node.ok("topic trim dated --before -7d");

@@ -68,6 +68,9 @@ fn a_stored_config_does_not_block_an_unrelated_change() {
     let (topic, group, metrics) = (of(ResourceKind::Topic), of(ResourceKind::Group), of(ResourceKind::ClientMetrics));
     for (resource, stored, unrelated) in [
         (&topic, ("message.format.version", "3.0-IV1"), ("retention.ms", "1000")),
+        (&topic, ("message.downconversion.enable", "false"), ("retention.ms", "1000")),
+        (&topic, ("message.timestamp.difference.max.ms", "1"), ("retention.ms", "1000")),
+        (&group, ("share.assignment.interval.ms", "500"), ("share.isolation.level", "read_committed")),
         (&topic, ("segment.bytes", "14"), ("retention.ms", "1000")),
         (&topic, ("max.compaction.lag.ms", "2"), ("retention.ms", "1000")),
         (&group, ("consumer.assignment.interval.ms", "500"), ("consumer.session.timeout.ms", "50000")),
