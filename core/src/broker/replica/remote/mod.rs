@@ -42,6 +42,8 @@ struct RemoteLog {
     manifest: Manifest,
     /// It is from a bucket that this cluster has written last. Any other only locates segments.
     is_own: bool,
+    /// A commit has shown that it is the newest. Until then, a gap may come from a wrong listing.
+    is_committed: bool,
     /// The leader epoch in which the local log was found, or made, to continue the manifest.
     verified_in: Option<LeaderEpoch>,
 }
@@ -188,14 +190,16 @@ impl ReplicaManager {
     pub(crate) fn set_manifest(&mut self, cx: &mut Context, id: PartitionId, dir: PartitionDir, manifest: Manifest, is_own: bool) {
         let verified_in = self.remote_log(id).and_then(|log| log.verified_in);
         self.remote.cache.forget(id);
-        self.remote.logs.insert(id, RemoteLog { dir, manifest, is_own, verified_in });
+        self.remote.logs.insert(id, RemoteLog { dir, manifest, is_own, is_committed: false, verified_in });
         self.events.push_back(ReplicaEvent::LowWatermarksChanged);
         self.wake_remote_readers(cx, id);
     }
 
     /// Applies a committed update. Returns the segments that are no longer listed.
     pub(crate) fn update_manifest(&mut self, cx: &mut Context, id: PartitionId, update: Update) -> Vec<SegmentName> {
-        let dropped = self.remote.logs.get_mut(&id).expect("an update is made from a manifest").manifest.apply(update);
+        let log = self.remote.logs.get_mut(&id).expect("an update is made from a manifest");
+        log.is_committed = true;
+        let dropped = log.manifest.apply(update);
         self.events.push_back(ReplicaEvent::LowWatermarksChanged);
         self.wake_remote_readers(cx, id);
         dropped
@@ -244,7 +248,7 @@ impl ReplicaManager {
         match (self.log_start(id, log), self.remote_segment(id, offset).filter(|_| !is_lost)) {
             (start, _) if offset < start.unwrap_or_default() => RemoteRead::Deleted,
             (None, _) => RemoteRead::Pending,
-            (Some(_), None) if self.own_manifest(id).is_none() => RemoteRead::Pending,
+            (Some(_), None) if self.remote_log(id).is_none_or(|it| !it.is_committed) => RemoteRead::Pending,
             (Some(_), None) => RemoteRead::Gap,
             (Some(_), Some(_)) => self.remote.cache.block(id, offset).map_or(RemoteRead::Pending, RemoteRead::Cached),
         }

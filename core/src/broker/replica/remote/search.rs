@@ -122,7 +122,7 @@ impl ReplicaManager {
         let found = remote.manifest.segments_from(from).take_while(|segment| segment.base < log.start()).find(is_match);
         // The match may have been among lost records.
         let has_gap = remote.manifest.gaps(found.map_or(log.start(), |segment| segment.base)).any(|gap| gap.end > from);
-        if !remote.is_own && (has_gap || from < remote.manifest.start()) {
+        if !remote.is_committed && (has_gap || from < remote.manifest.start()) {
             return Next::Wait;
         }
         if has_gap {
