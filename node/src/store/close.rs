@@ -1,16 +1,13 @@
 //! The clean shutdown of a log directory, which lets the next start skip recovery.
 
 use super::commit::Committer;
-use super::format::io::{read_small, remove_if_there, sync_dir};
 use super::format::names::CLEAN_FILE;
 use super::format::replace::replace;
 use super::journal;
 use super::log::{DirContext, Log, LogTable};
 use super::tasks::at_most;
-use crate::sys::fs::AnyFs;
 use bytes::Bytes;
 use klamm_core::store::StoreFault;
-use std::io;
 use std::sync::Arc;
 
 /// Closes a directory that has no outstanding operations.
@@ -26,22 +23,6 @@ pub(super) async fn close(cx: &DirContext, committer: &Arc<Committer>, table: &L
         replace(&cx.dir.fs, CLEAN_FILE, mark).await.map_err(|error| cx.dir.fault("replacing", CLEAN_FILE, &error))?;
     }
     Ok(())
-}
-
-/// The mark of a clean shutdown. While the directory may have a journal, a folder has its name.
-pub(super) async fn read_mark(fs: &AnyFs) -> io::Result<Option<Bytes>> {
-    let is_file = fs.list("").await?.iter().any(|entry| entry.name == CLEAN_FILE && !entry.is_dir);
-    if is_file { read_small(fs, CLEAN_FILE).await } else { Ok(None) }
-}
-
-/// Durably removes the mark, and returns it. It must not outlive a crash.
-pub(super) async fn take_mark(fs: &AnyFs) -> io::Result<Option<Bytes>> {
-    let mark = read_mark(fs).await?;
-    if mark.is_some() {
-        remove_if_there(fs, CLEAN_FILE).await?;
-        sync_dir(fs, "").await?;
-    }
-    Ok(mark)
 }
 
 async fn close_log(log: Arc<Log>) -> Result<(), StoreFault> {

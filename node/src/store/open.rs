@@ -1,12 +1,12 @@
 //! Startup: opens log directories and recovers their logs.
 
-use super::close::take_mark;
 use super::directory::Dir;
 use super::format::bound::Bound;
 use super::format::bounds::{BOUNDS_FILE, Bounds};
 use super::format::checksum::{self, Checksums, Verdict};
 use super::format::deletion::remove_folder;
 use super::format::io::{LARGE_BYTES, SMALL_BYTES, read_at_most, read_text, remove_if_there, sync_dir};
+use super::format::mark::take_mark;
 use super::format::names::{
     CLEANED, COMPACTED_FILE, CORRUPT, EPOCHS_FILE, LOCK_FILE, POINTS_FILE, RESTART, SWAP, is_deleted_folder, is_log_folder, is_stray_folder,
 };

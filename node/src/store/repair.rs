@@ -13,6 +13,7 @@ use super::format::checksum::{Checksums, Verdict};
 use super::format::deletion::prepare_aside;
 use super::format::inventory::Inventory;
 use super::format::io::{read_at_most, read_text, remove_if_there, sync_dir, sync_file};
+use super::format::mark::take_mark;
 pub use super::format::names::CORRUPT;
 use super::format::names::{EPOCHS_FILE, Kind, LOCK_FILE, POINTS_FILE, is_log_folder};
 use super::format::ownership::holds_no_log;
@@ -254,7 +255,7 @@ impl<F: Fs> Directory<F> {
     pub async fn reset_derived_files(&self, folder: &str) -> io::Result<()> {
         self.prepare_to_write().await?;
         let fs = &self.fs;
-        super::close::take_mark(fs).await?;
+        take_mark(fs).await?;
         let mut points = self.offsets(POINTS_FILE).await?;
         points.remove(folder);
         self.bounds.update(folder, |bound| bound.needs_snapshot = false).await?;

@@ -12,6 +12,7 @@ use super::format::bounds::BOUNDS_FILE;
 use super::format::checksum;
 use super::format::inventory::Inventory;
 use super::format::io::{LARGE_BYTES, read_at_most, read_text, remove_if_there, sync_dir};
+use super::format::mark::read_mark;
 use super::format::names::{CLEAN_FILE, Kind, LOCK_FILE, POINTS_FILE, is_log_folder, snapshot_path};
 use super::format::replace::replace;
 use super::format::swap::{Compacted, read_compacted, save_compacted};
@@ -74,7 +75,7 @@ async fn prepare_dir(fs: &AnyFs, is_compacted: &(dyn Fn(&str) -> bool + Sync)) -
     for folder in metadata.into_iter().chain([String::new()]) {
         remove_checksums(fs, &folder).await?;
     }
-    let shutdown = super::close::read_mark(fs).await?;
+    let shutdown = read_mark(fs).await?;
     let epoch = shutdown.as_deref().and_then(kafka_shutdown_epoch);
     let journal = journal_files(fs).await?;
     // Kafka does not maintain these where there is only a metadata log, so they may be left from an earlier run of klamm.

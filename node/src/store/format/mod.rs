@@ -6,6 +6,7 @@ pub(super) mod checksum;
 pub(super) mod deletion;
 pub(super) mod inventory;
 pub(super) mod io;
+pub(super) mod mark;
 pub(super) mod names;
 pub(super) mod ownership;
 pub(super) mod properties;
