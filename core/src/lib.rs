@@ -27,6 +27,7 @@ pub mod quorum;
 mod region;
 pub mod remote;
 pub mod request;
+pub mod restore;
 pub mod rng;
 pub mod security;
 mod share;

@@ -6,7 +6,6 @@ mod inspection;
 pub mod layout;
 mod manifest;
 mod op;
-pub mod restore;
 pub(crate) mod segment;
 
 pub use documents::{Catalog, CatalogTopic, GroupOffset, SharedTopic, Uploaded};

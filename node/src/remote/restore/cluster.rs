@@ -9,7 +9,7 @@ use klamm_core::config::remote::{ID, ORIGIN, URL_CHECKSUM};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
-use klamm_core::remote::restore::{Existing, Positions};
+use klamm_core::restore::{Existing, Positions};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,

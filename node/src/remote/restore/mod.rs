@@ -14,6 +14,6 @@ mod source;
 mod store;
 mod verify;
 
-pub use klamm_core::remote::restore::{Error, Options, Plan, Topic};
+pub use klamm_core::restore::{Error, Options, Plan, Topic};
 pub use plan::plan;
 pub use run::run;

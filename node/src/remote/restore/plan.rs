@@ -11,7 +11,7 @@ use klamm_core::config::Properties;
 use klamm_core::config::remote::{self, Owner, RemoteTopicId, URL};
 use klamm_core::id::PartitionIndex;
 use klamm_core::remote::layout::PartitionDir;
-use klamm_core::remote::restore::Verified;
+use klamm_core::restore::Verified;
 
 /// Reads the bucket and the cluster.
 ///

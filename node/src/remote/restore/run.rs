@@ -9,8 +9,8 @@ use crate::client::admin::Admin;
 use crate::remote::Bucket;
 use klamm_core::collections::SortedSet;
 use klamm_core::remote::layout::{self, PartitionDir, SegmentName};
-use klamm_core::remote::restore::describe_loss;
 use klamm_core::remote::{Manifest, RemoteFault, RemoteSegment};
+use klamm_core::restore::describe_loss;
 use tokio::time::Instant;
 
 /// Called with the size of each segment that has been copied, or was there already.

@@ -3,8 +3,8 @@
 use super::Error;
 use super::store::{Store, in_parallel};
 use klamm_core::config::remote::Owner;
-use klamm_core::remote::restore::{check_source, choose_source};
 use klamm_core::remote::{Catalog, Generation, GroupOffset, SharedTopic, Uploaded, layout};
+use klamm_core::restore::{check_source, choose_source};
 use klamm_core::time::Timestamp;
 
 /// The cluster that `from` names, or else the only one besides `own`.

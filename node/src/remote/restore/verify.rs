@@ -3,7 +3,7 @@
 use super::store::{Store, in_parallel};
 use klamm_core::remote::Manifest;
 use klamm_core::remote::layout::PartitionDir;
-use klamm_core::remote::restore::{Inspections, Verified};
+use klamm_core::restore::{Inspections, Verified};
 
 /// How often a partition's manifest is read again because a running source has deleted segments.
 pub(super) const RELOADS_MAX: usize = 10;
