@@ -43,7 +43,6 @@ def settings(store: Store, disk: int) -> Settings:
     return store.settings(PREFIX) | {
         "log.journal.bytes": disk // 16,
         "log.segment.delete.delay.ms": 0,
-        "follower.fetch.last.tiered.offset.enable": "true",
         "remote.log.segment.bytes": segment_bytes(disk),
         "remote.log.upload.interval.ms": 1000,
         "remote.log.manager.task.interval.ms": 500,
@@ -120,7 +119,7 @@ def check_reads(cluster: TieredCluster, folder: Path, committed: list[Record]) -
     report(f"Java and librdkafka read {len(committed)} committed records; those below offsets {local_starts} came from the bucket")
 
 
-def check_move(cluster: TieredCluster, uploaded: int) -> None:
+def check_move(cluster: TieredCluster) -> None:
     """Removes a follower of partition 0 and adds it again."""
     replicas = harness.SPREAD[0]
     node = next(node for node in replicas if node != retry("finding the leader", lambda: cluster.leader(TOPIC, 0)))
@@ -129,13 +128,12 @@ def check_move(cluster: TieredCluster, uploaded: int) -> None:
     retry("waiting for the replica's deletion", lambda: require(not log.exists(), f"{log} exists"))
     cluster.reassign(TOPIC, 0, replicas)
 
-    def starts_after_uploads() -> None:
-        segments = {int(path.stem): path.stat().st_size for path in log.glob("*.log")}
-        require(segments == {uploaded: 0}, f"it has the segments {segments}, but the offsets below {uploaded} are uploaded")
+    def starts_at_local_start() -> int:
+        first, local_start = min(int(path.stem) for path in log.glob("*.log")), cluster.offset(TOPIC, 0, EARLIEST_LOCAL)
+        require(0 < first == local_start, f"its first segment is at offset {first}, and the leader's at {local_start}")
+        return first
 
-    retry("checking the new replica", starts_after_uploads, 10)
-    expect(cluster.offset(TOPIC, 0, EARLIEST_LOCAL) < uploaded, "the leader had no uploaded local records for the new replica to skip")
-    report(f"a new replica starts at offset {uploaded}")
+    report(f"a new replica starts at offset {retry('checking the new replica', starts_at_local_start, 10)}")
 
 
 def commit_group(cluster: TieredCluster, store: Store, positions: list[int]) -> None:
@@ -261,7 +259,7 @@ def main() -> None:
             ends = wait_stable(cluster)
             report(f"wrote and uploaded {written / MB:.0f} MB in {transactions} transactions")
             check_reads(cluster, folder, committed)
-            check_move(cluster, ends[0])
+            check_move(cluster)
             check_deletion(cluster, store)
             positions = [end * 9 // 10 for end in ends]
             commit_group(cluster, store, positions)

@@ -105,7 +105,7 @@ class Benchmarks:
 
     @contextlib.contextmanager
     def cluster(self, name: str, count: int = 1, store_port: int | None = None) -> Iterator[TieredCluster]:
-        settings: Settings = self.store.settings(name, store_port) | INTERVALS | {"follower.fetch.last.tiered.offset.enable": "true"}
+        settings: Settings = self.store.settings(name, store_port) | INTERVALS
         with TieredCluster(self.args.klamm, self.folder / name, self.args.port, settings, count) as cluster:
             cluster.start_brokers()
             yield cluster

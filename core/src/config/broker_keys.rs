@@ -211,13 +211,6 @@ pub(super) const KEYS: &[Key] = &[
         doc: "The maximum bytes returned by one fetch.",
     },
     Key {
-        name: "follower.fetch.last.tiered.offset.enable",
-        kind: Kind::Boolean,
-        default: Some("false"),
-        valid: Valid::Any,
-        doc: "Whether a new replica of a tiered partition that this broker leads skips the uploaded records.",
-    },
-    Key {
         name: "follower.replication.throttled.rate",
         kind: Kind::Long,
         default: Some("9223372036854775807"),

@@ -8,7 +8,6 @@ use super::{Key, Kind, Properties, Valid, broker, connections, security};
 
 /// What else than the defaults of topics is read anew each time. The throttles are no properties of a file in Kafka; here they may be.
 const OTHERS: &[&str] = &[
-    "follower.fetch.last.tiered.offset.enable",
     "follower.replication.throttled.rate",
     "internal.topic.protection.enable",
     "leader.replication.throttled.rate",

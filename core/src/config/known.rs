@@ -114,7 +114,7 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("early.start.listeners", Class::Ignored, None),
     ("fetch.max.bytes", Class::Used, Some("57671680")),
     ("fetch.purgatory.purge.interval.requests", Class::Ignored, Some("1000")),
-    ("follower.fetch.last.tiered.offset.enable", Class::Used, Some("false")),
+    ("follower.fetch.last.tiered.offset.enable", Class::Ignored, Some("false")),
     ("follower.replication.throttled.rate", Class::Used, Some("9223372036854775807")),
     ("group.consumer.assignment.interval.ms", Class::Ignored, Some("1000")),
     ("group.consumer.assignors", Class::Used, Some("uniform,range")),

@@ -40,6 +40,12 @@ impl Image {
         self.properties(&Resource::all_brokers()).get(GENERATIONS).and_then(|text| Generations::parse(text)).unwrap_or_default()
     }
 
+    /// The number of the generation that a broker writes next.
+    #[must_use]
+    pub fn next_generation(&self) -> u64 {
+        self.generations().next.number
+    }
+
     /// The folder of a topic in the bucket, if it is tiered.
     #[must_use]
     pub fn remote_id(&self, topic: &str) -> Option<RemoteTopicId> {

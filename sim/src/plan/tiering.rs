@@ -41,8 +41,8 @@ pub struct TieringKnobs {
     /// From this time on, in ns, the bucket refuses writes until a segment is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full_at: Option<u64>,
-    /// `follower.fetch.last.tiered.offset.enable`
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Has no effect. Some older tapes have it.
+    #[serde(default, skip_serializing)]
     pub skips_uploaded: bool,
 }
 
@@ -65,10 +65,8 @@ pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
     let mistakes = &mut rng::stream(seed, "wrong bucket");
     let (swap, wrong) =
         (mistakes.random_range(4 * SECOND..LOAD), *pick(mistakes, &[WrongBucket::Empty, WrongBucket::Older, WrongBucket::Taken]));
-    // A replica that skips records relies on objects that nobody has read back.
-    let skips_uploaded = mistakes.random_ratio(1, 3);
     is_tiered.then(|| TieringKnobs {
-        skips_uploaded,
+        skips_uploaded: false,
         segment_bytes: *pick(rng, &[4_000, 30_000, 1 << 20]),
         memory_bytes: *pick(rng, &[8_000, 200_000, 16 << 20]),
         upload_ms: *pick(rng, &[500, 2_000, 5_000]),
@@ -78,8 +76,7 @@ pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
         faults: *pick(rng, &[0, 2, 10, 20]),
         outage: rng.random_bool(0.5).then(|| (outage, outage + rng.random_range(SECOND..10 * SECOND))),
         lost_at: rng.random_ratio(2, 3).then(|| rng.random_range(2 * SECOND..LOAD)),
-        swap: (!skips_uploaded && mistakes.random_ratio(3, 4))
-            .then(|| (swap, swap + mistakes.random_range(4 * SECOND..10 * SECOND), wrong)),
+        swap: mistakes.random_ratio(3, 4).then(|| (swap, swap + mistakes.random_range(4 * SECOND..10 * SECOND), wrong)),
         damaged_at: Some(mistakes.random_range(0..LOAD)),
         full_at: mistakes.random_bool(0.75).then(|| mistakes.random_range(4 * SECOND..LOAD)),
     })
@@ -89,13 +86,12 @@ impl TieringKnobs {
     /// Whether the next segment that is committed is damaged. Otherwise it is the next manifest that is read.
     #[must_use]
     pub fn damages_segment(self) -> bool {
-        !self.skips_uploaded && self.damaged_at.is_some_and(|at| at % 2 == 0)
+        self.damaged_at.is_some_and(|at| at % 2 == 0)
     }
 
     pub(super) fn properties(self) -> Vec<(&'static str, String)> {
         vec![
             ("remote.log.storage.url", "s3://simulated".to_owned()),
-            ("follower.fetch.last.tiered.offset.enable", self.skips_uploaded.to_string()),
             ("remote.log.segment.bytes", self.segment_bytes.to_string()),
             ("remote.log.cache.bytes", self.memory_bytes.to_string()),
             ("remote.log.upload.buffer.bytes", self.memory_bytes.to_string()),

@@ -121,7 +121,7 @@ impl ListOffsetsHandler {
                     if body.replica_id.0 >= 0 && replicas.awaits_sync_for(image, id, (body.replica_id, -1)) {
                         Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
                     } else if body.replica_id.0 >= 0 {
-                        list_for_replica(replicas, id, leader, request.timestamp)
+                        list_for_replica(leader, request.timestamp)
                     } else {
                         list_for_client(replicas, id, leader, end(leader), origin.version, request.timestamp)
                     }
@@ -231,10 +231,10 @@ fn local_offset(leader: &Leader, offset: Offset) -> Listed {
 }
 
 /// A replica gets the ends of what it should copy, committed or not.
-fn list_for_replica(replicas: &ReplicaManager, id: PartitionId, leader: &Leader, time: Timestamp) -> Result<Listed, ErrorCode> {
+fn list_for_replica(leader: &Leader, time: Timestamp) -> Result<Listed, ErrorCode> {
     match time.0 {
         LATEST => Ok(Listed::Offset(leader.epoch, leader.log.end())),
-        EARLIEST => Ok(local_offset(leader, replicas.replication_start(id, &leader.log, leader.high()))),
+        EARLIEST => Ok(local_offset(leader, leader.log.start())),
         _ => Err(ErrorCode::INVALID_REQUEST),
     }
 }

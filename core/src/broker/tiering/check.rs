@@ -1,5 +1,6 @@
 //! Reads back the segments whose local records are about to be deleted, and uploads them again if they are missing or corrupt.
 
+use super::writer::FailedChecks;
 use super::{Attempt, Tiering, retention};
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
@@ -29,26 +30,36 @@ impl Tiering {
         let Some(writer) = self.current(attempt) else { return };
         let key = writer.dir.segment(segment.name);
         writer.is_checking = false;
+        if !may_write {
+            // The result may be from another bucket.
+            return;
+        }
+        let first_unchecked = writer.checked_to.max(segment.base).max(replicas.log(id).map_or(segment.base, |log| log.start()));
+        let failed = FailedChecks { count: writer.failed_checks.count.saturating_add(1), until: first_unchecked.plus(1) };
         let defect = match outcome {
             Ok(reply) => reply.into_inspection().and_then(|found| found.matching(&segment)).err(),
             Err(fault @ RemoteFault::NotFound) => Some(fault.to_string()),
             Err(fault) => {
                 // The next task interval repeats it.
                 writer.check_until = writer.checked_to;
-                return cx.report_bucket_error(&format!("cannot read back {key}: {fault}"));
+                writer.failed_checks = failed;
+                let folder = replicas.get(id).map(|partition| partition.folder()).unwrap_or_default();
+                writer.error = format!("{folder}: cannot read back {key}: {fault}");
+                return cx.report_bucket_error(&writer.error);
             }
         };
         let Some(defect) = defect else {
             writer.checked_to = segment.end;
             writer.suspect.take_if(|name| *name == segment.name);
-            if may_write {
-                retention::delete_local(cx, replicas, id, writer);
+            if segment.end >= writer.failed_checks.until {
+                writer.failed_checks = FailedChecks::default();
             }
-            return;
+            return retention::delete_local(cx, replicas, id, writer);
         };
         // Retention may have deleted it meanwhile.
         if replicas.manifest(id).is_some_and(|manifest| manifest.lists(segment.name)) {
             probe!("a segment is found missing or corrupt before its local records are deleted");
+            writer.failed_checks = failed;
             writer.lost = (writer.suspect.replace(segment.name) == Some(segment.name)).then_some(segment);
             self.fail(cx, replicas, id, &format!("cannot read back {key}: {defect}"));
         }

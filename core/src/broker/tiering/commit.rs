@@ -8,7 +8,7 @@
 //!
 //! What a load or a commit has found counts only if the listings before and after it have identified the bucket.
 
-use super::owner::Listing;
+use super::owner::{Listing, NOT_WRITABLE};
 use super::writer::State;
 use super::{Attempt, REQUESTS_MAX, Tiering, retention};
 use crate::broker::context::Context;
@@ -156,7 +156,13 @@ impl Tiering {
         (attempt, step): (Attempt, Step),
         outcome: RemoteOutcome,
     ) {
-        let Some((dir, state)) = self.current(attempt).map(|writer| (writer.dir, writer.state)) else { return };
+        let Some((dir, state)) = self.current(attempt).map(|writer| (writer.dir, writer.state)) else {
+            // The other writers must still learn of a wrong bucket.
+            if let Step::IdentifyLoaded(listing, _) | Step::IdentifyCommitted(listing, ..) = step {
+                drop(self.owner.on_listed(cx, image, &listing, outcome));
+            }
+            return;
+        };
         let id = attempt.id;
         let listed =
             |outcome: RemoteOutcome, dir: String| outcome.map(RemoteReply::into_names).map_err(|why| format!("cannot list {dir}: {why}"));
@@ -192,10 +198,11 @@ impl Tiering {
             }
             Step::IdentifyCommitted(listing, update, names) => self.owner.on_listed(cx, image, &listing, outcome).and_then(|_| {
                 if !self.owner.may_write(cx) {
-                    return Err("the bucket became read-only during a commit".to_owned());
+                    return Err(NOT_WRITABLE.to_owned());
                 }
                 self.on_listed(cx, image, replicas, id, update, &names)
             }),
+            Step::ListSegments if !self.owner.may_write(cx) => Err(NOT_WRITABLE.to_owned()),
             Step::ListSegments => listed(outcome, dir.segments()).map(|names| self.delete_orphans(cx, replicas, id, &names)).map(|()| None),
         };
         match next {

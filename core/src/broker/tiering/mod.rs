@@ -26,8 +26,8 @@ use crate::controller::{Change, Image};
 use crate::id::Ticket;
 use crate::partition::PartitionId;
 use crate::remote::layout::PartitionDir;
-use crate::remote::{RemoteOutcome, RemoteSegment, Uploaded};
-use owner::BucketOwner;
+use crate::remote::{RemoteFault, RemoteOutcome, RemoteSegment, Uploaded};
+use owner::{BucketOwner, NOT_WRITABLE};
 use publisher::Publisher;
 use purge::Purger;
 use rand::RngExt as _;
@@ -323,7 +323,9 @@ impl Tiering {
             let start = replicas.log(*id).and_then(|log| replicas.log_start(*id, log));
             let mut gaps = writer.gap.clone().into_iter().chain(replicas.lost_offsets(*id));
             let Some(gap) = gaps.find(|gap| start.is_some_and(|start| start < gap.end)) else {
-                return (writer.failures >= FAILURES_SHOWN && !self.owner.is_failing(cx))
+                let is_unverified = replicas.log(*id).is_some_and(|log| log.start() < writer.failed_checks.until);
+                let failures = writer.failures.max(if is_unverified { writer.failed_checks.count } else { 0 });
+                return (failures >= FAILURES_SHOWN && !self.owner.is_failing(cx))
                     .then(|| writer.error.clone())
                     .filter(|it| !it.is_empty());
             };
@@ -366,8 +368,11 @@ impl Tiering {
                 cx.report_bucket_error(&format!("cannot delete objects: {fault}"));
                 self.writers.get_mut(&id).into_iter().for_each(Writer::expect_orphans);
             }
-        } else if let Some(at) = self.publisher.on_remote(cx, &self.config, ticket, outcome) {
-            self.timers.set_at(at, Timer::Resume);
+        } else {
+            let outcome = if self.owner.is_doubted() { Err(RemoteFault::Failed(NOT_WRITABLE.to_owned())) } else { outcome };
+            if let Some(at) = self.publisher.on_remote(cx, &self.config, ticket, outcome) {
+                self.timers.set_at(at, Timer::Resume);
+            }
         }
     }
 

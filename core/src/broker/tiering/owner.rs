@@ -20,6 +20,9 @@ const LEASE_INTERVALS: u32 = 3;
 /// A bucket that has refused this many generations in a row is full, and must be emptied without one.
 const REFUSALS_MAX: u32 = 3;
 
+/// Why a sequence of writes ends early.
+pub(super) const NOT_WRITABLE: &str = "the bucket is no longer identified as this cluster's";
+
 /// A listing of the cluster's folder that is in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Listing {
@@ -233,6 +236,7 @@ impl BucketOwner {
                 self.on_listed(cx, image, &listing, outcome).map(|names| self.raise(cx, image, &listing, &names))
             }
             (Step::Prune(_), Err(fault)) if self.record.is_taking_over() => Err(format!("cannot delete the earlier generations: {fault}")),
+            (Step::Prune(_), _) if !matches!(self.ownership(), Some(Ownership::Own | Ownership::Unclaimed)) => Ok(None),
             // The next round repeats a deletion.
             (Step::Prune(next), _) => Ok(Some(put(owner, next))),
             (Step::Put(next), Err(fault)) => {

@@ -127,6 +127,9 @@ impl Tiering {
     }
 
     fn put(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, attempt: Attempt, builder: SegmentBuilder) {
+        if self.owner.is_doubted() {
+            return self.restart(cx, attempt.id);
+        }
         let (Some(writer), Some(manifest)) = (self.writers.get_mut(&attempt.id), replicas.manifest(attempt.id)) else { return };
         let written = replicas.log(attempt.id).and_then(|log| log.segments().written_below(builder.end())).unwrap_or(cx.wall());
         let name = SegmentName::new(manifest.term(), writer.next_number, written.min(cx.wall()));

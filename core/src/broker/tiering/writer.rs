@@ -31,6 +31,14 @@ pub(super) enum State {
     Committing,
 }
 
+/// The read-backs that have failed in a row. Unlike other failures, they are not ended by a successful upload.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct FailedChecks {
+    pub(super) count: u32,
+    /// The records below this offset must be read back to end the series.
+    pub(super) until: Offset,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Writer {
     pub(super) dir: PartitionDir,
@@ -62,6 +70,7 @@ pub(super) struct Writer {
     pub(super) checked_to: Offset,
     pub(super) check_until: Offset,
     pub(super) is_checking: bool,
+    pub(super) failed_checks: FailedChecks,
     /// The segment whose check has failed last. The first failure may have come from another bucket.
     pub(super) suspect: Option<SegmentName>,
     /// A segment that is missing or corrupt, for the next claim to drop.
@@ -101,6 +110,7 @@ impl Writer {
             checked_to: Offset::ZERO,
             check_until: Offset::ZERO,
             is_checking: false,
+            failed_checks: FailedChecks::default(),
             suspect: None,
             lost: None,
             gap: None,
@@ -113,7 +123,8 @@ impl Writer {
 
     /// Begins another attempt. Returns when it may start.
     pub(super) fn back_off(&mut self, cx: &Context, config: &RemoteConfig, attempt: u64) -> Instant {
-        self.not_before = cx.now().after(config.backoff.saturating_mul(1 << self.failures.min(16)).min(config.backoff_max));
+        let failures = self.failures.max(self.failed_checks.count);
+        self.not_before = cx.now().after(config.backoff.saturating_mul(1 << failures.min(16)).min(config.backoff_max));
         self.failed_bytes += self.uploads.drain(..).map(|(segment, _)| u64::from(segment.bytes)).sum::<u64>();
         (self.attempt, self.state, self.is_loading, self.failures) = (attempt, State::Unclaimed, false, self.failures.saturating_add(1));
         (self.checked_to, self.check_until, self.is_checking) = (Offset::ZERO, Offset::ZERO, false);

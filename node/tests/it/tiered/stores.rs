@@ -239,3 +239,24 @@ fn a_generation_that_reaches_another_bucket_does_not_identify_it() {
     tiered.await_only_remote(40);
     tiered.assert_reads("--from-beginning", 0..40);
 }
+
+#[test]
+fn a_store_that_corrupts_every_upload_fails_the_health_check_and_costs_no_record() {
+    let mock = Mock::start();
+    let tiered = mock.tiered("tiered-corrupting", "");
+    mock.inject(|call, _| {
+        if call.is(Op::Put, "/segments/") {
+            call.body = flipped(&call.body);
+        }
+        None
+    });
+    tiered.produce(0..10);
+    let reports_it = || tiered.run("cluster health").is_err_and(|report| report.contains("t-0: cannot read back"));
+    tiered.until("the health check reports the partition", reports_it);
+    assert_eq!(tiered.offset(EARLIEST_LOCAL), Some(0));
+
+    mock.heal();
+    tiered.await_only_remote(10);
+    tiered.assert_reads("--from-beginning", 0..10);
+    tiered.until("the cluster is healthy", || tiered.run("cluster health").is_ok());
+}

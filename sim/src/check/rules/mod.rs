@@ -12,6 +12,7 @@ mod refusals;
 mod response_shape;
 mod response_time;
 mod timeouts;
+mod wrong_bucket;
 
 pub(super) use facts::Run;
 
@@ -92,6 +93,7 @@ pub(super) struct Rules {
     waiting: SortedMap<(u32, ConnId), VecDeque<Exchange>>,
     decisions: SortedMap<u32, Decisions>,
     refusals: SortedMap<u32, refusals::Refusals>,
+    buckets: SortedMap<u32, wrong_bucket::WrongBucket>,
     next_tick: u64,
     pub(super) found: Vec<String>,
 }
@@ -104,6 +106,7 @@ impl Rules {
             waiting: SortedMap::new(),
             decisions: SortedMap::new(),
             refusals: SortedMap::new(),
+            buckets: SortedMap::new(),
             next_tick: 0,
             found: Vec::new(),
         }
@@ -131,16 +134,19 @@ impl Rules {
     pub(super) fn on_input(&mut self, node: u32, input: &Input) {
         self.decisions.entry(node).or_default().on_input(input);
         self.refusals.entry(node).or_default().on_input(self.run.now, input);
+        self.buckets.entry(node).or_default().on_input(input);
     }
 
     pub(super) fn on_effect(&mut self, node: u32, view: View<'_>, effect: &Effect) {
         self.decisions.entry(node).or_default().on_effect(view, effect);
+        self.found.extend(self.buckets.entry(node).or_default().on_effect(effect).err());
     }
 
     /// A new process has started. What reached the node while it was down is void.
     pub(super) fn on_start(&mut self, node: u32) {
         self.decisions.remove(&node);
         self.refusals.remove(&node);
+        self.buckets.remove(&node);
     }
 
     pub(super) fn on_request(&mut self, node: u32, conn: ConnId, header: &RequestHeader, request: &Request) {
@@ -188,6 +194,7 @@ impl Rules {
     pub(super) fn on_view(&mut self, node: u32, view: View<'_>, image: &Image) {
         self.found.extend(self.decisions.entry(node).or_default().on_view(view, &self.run.bounds).err());
         self.refusals.entry(node).or_default().on_view(self.run.now, view);
+        self.buckets.entry(node).or_default().on_view(view);
         if let Some(previous) = self.run.on_view(node, view) {
             self.each(image, |rule, facts| rule.on_election(facts, previous));
         }

@@ -111,10 +111,6 @@ impl<'a> Logs<'a> {
             Some(_) if sender.replica.is_none() && request.offset < source.log.start() => {
                 Some(self.look_up_remote(partition, source, request)?)
             }
-            Some(_) if sender.replica.is_some() && self.can_skip_uploaded(partition, source, request) => {
-                probe!("an empty follower skips the uploaded records");
-                return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
-            }
             Some(_) | None => self.compare_logs(sender, partition, source, request)?,
         };
         if let Some(lookup) = lookup {
@@ -153,11 +149,6 @@ impl<'a> Logs<'a> {
             // Clients report this error, and do not reset their position.
             RemoteRead::Gap => Err(ErrorCode::CORRUPT_MESSAGE),
         }
-    }
-
-    /// The error makes the follower ask where to start. One that has restarted above 0 continues, or it might chase the uploads forever.
-    fn can_skip_uploaded(&self, partition: &Partition, source: &ReadSource<'_>, request: &PartitionRequest) -> bool {
-        request.offset == Offset::ZERO && self.replicas.replication_start(partition.id, source.log, source.high) > Offset::ZERO
     }
 
     /// `None` if this log continues the sender's at its fetch offset.

@@ -59,8 +59,6 @@ pub(super) struct RemoteLogs {
     searches: search::Searches,
     upload_quota: Quota,
     recheck_at: Option<Instant>,
-    /// `follower.fetch.last.tiered.offset.enable`
-    skips_uploaded: bool,
 }
 
 impl RemoteLogs {
@@ -74,7 +72,6 @@ impl RemoteLogs {
             searches: search::Searches::default(),
             upload_quota: Quota::default(),
             recheck_at: None,
-            skips_uploaded: false,
         }
     }
 
@@ -129,7 +126,6 @@ impl ReplicaManager {
         if has_new_defaults {
             image.tiered_topics().for_each(|(name, _)| configure(&mut remote.topics, name));
             remote.upload_quota.set(cx.property(image, "remote.log.manager.copy.max.bytes.per.second"));
-            remote.skips_uploaded = cx.property(image, "follower.fetch.last.tiered.offset.enable");
             remote.cache.set_rate(cx.property(image, "remote.log.manager.fetch.max.bytes.per.second"));
         }
     }
@@ -177,13 +173,6 @@ impl ReplicaManager {
 
     fn own_manifest(&self, id: PartitionId) -> Option<&Manifest> {
         self.remote_log(id).filter(|log| log.is_own).map(|log| &log.manifest)
-    }
-
-    /// Where an empty follower starts. If it skips what is uploaded (KIP-1023) and then leads, the other replicas delete those records unchecked.
-    pub(crate) fn replication_start(&self, id: PartitionId, log: &Log, high: Offset) -> Offset {
-        let may_skip = self.remote.skips_uploaded && self.tiered_topic(id).is_some_and(|topic| !topic.keeps_all_locally);
-        let manifest = self.own_manifest(id).filter(|manifest| may_skip && manifest.rebuilt().is_none());
-        manifest.map_or(log.start(), |manifest| manifest.end().min(high).max(log.start()))
     }
 
     /// Serves reads from a manifest that was just loaded.

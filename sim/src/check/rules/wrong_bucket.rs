@@ -1,0 +1,59 @@
+//! A broker whose last listing has shown another bucket, or another writer, starts no write and no deletion.
+
+use klamm_core::broker::{Effect, Input, View};
+use klamm_core::collections::SortedMap;
+use klamm_core::id::{Offset, Ticket};
+use klamm_core::invariant::Verdict;
+use klamm_core::remote::{Generation, RemoteOp, RemoteReply};
+
+/// The metadata records this many generations before the next one.
+const RECORDED: u64 = 2;
+
+/// What one process has seen of the bucket.
+#[derive(Debug, Default)]
+pub(super) struct WrongBucket {
+    applied: Offset,
+    next_generation: u64,
+    /// The listings of the cluster's folder in flight, with `next_generation` when they were sent.
+    requests: SortedMap<Ticket, u64>,
+    /// The newest generation in the last listing, or 0, if that has shown a wrong bucket.
+    wrong: Option<u64>,
+}
+
+impl WrongBucket {
+    pub(super) fn on_input(&mut self, input: &Input) {
+        let Input::Remote { ticket, outcome } = input else { return };
+        let Some(next_before) = self.requests.remove(ticket) else { return };
+        let Ok(RemoteReply::Names(names)) = outcome else { return };
+        let generations = names.iter().filter_map(|name| Generation::parse(name));
+        let newest = generations.map(|generation| generation.number).max().unwrap_or(0);
+        let is_outdated = newest + RECORDED < next_before;
+        let has_other_writer = newest > self.next_generation;
+        self.wrong = (is_outdated || has_other_writer).then_some(newest);
+    }
+
+    pub(super) fn on_effect(&mut self, effect: &Effect) -> Verdict {
+        let Effect::Remote { ticket, op } = effect else { return Ok(()) };
+        match op {
+            RemoteOp::List { dir } if !dir.contains('/') => drop(self.requests.insert(*ticket, self.next_generation)),
+            RemoteOp::Put { .. } | RemoteOp::Copy { .. } | RemoteOp::Delete { .. } | RemoteOp::DeleteAll { .. } => {
+                if let Some(newest) = self.wrong {
+                    return Err(format!("bucket: a broker changes a bucket that is not its own [its newest generation is {newest}]"));
+                }
+            }
+            RemoteOp::List { .. }
+            | RemoteOp::Get { .. }
+            | RemoteOp::GetRanges { .. }
+            | RemoteOp::Inspect { .. }
+            | RemoteOp::FindTime { .. } => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_view(&mut self, view: View<'_>) {
+        if self.applied != view.applied() {
+            self.applied = view.applied();
+            self.next_generation = view.image().next_generation();
+        }
+    }
+}
