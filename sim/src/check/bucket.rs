@@ -215,12 +215,13 @@ impl Oracle {
                 self.found.extend(verdict.err().map(|what| format!("bucket: {what}")));
             }
             // The operator raises the quota if no segment will expire.
-            let will_expire = |((remote, _), folder): (&(RemoteTopicId, _), &Folder)| {
+            let will_expire = |((remote, index), folder): (&(RemoteTopicId, _), &Folder)| {
+                let exists = |segment: &RemoteSegment| objects.get(&PartitionDir::new(*remote, *index).segment(segment.name)).is_some();
                 let is_live = self.newest.1.tiered_topics().any(|(_, id)| id == *remote);
                 let retention = tiers.partitions.get(&folder.id).and_then(|it| it.config.as_ref()?.retention_ms);
                 is_live
                     && retention.is_some_and(|ms| ms < 60_000)
-                    && !folder.manifest.segments().is_empty()
+                    && folder.manifest.segments().iter().any(exists)
                     && !self.may_lose(&self.newest.1, folder.id)
             };
             objects.is_full = objects.is_full && tiers.folders.iter().any(will_expire);
@@ -240,6 +241,11 @@ impl Oracle {
             Change::Replaced => Err(format!("an object was overwritten [{key}]")),
             Change::Deleted if is_needed && !self.frees_space(tiers, objects, folder, name) => {
                 Err(format!("an object was deleted that the newest manifest needs [{key}]"))
+            }
+            Change::Deleted if is_needed => {
+                // Orphans and deleted topics free too little.
+                objects.is_full = false;
+                Ok(())
             }
             Change::Created | Change::Deleted => Ok(()),
         };

@@ -188,7 +188,7 @@ impl Plan {
             producers,
             is_light: false,
             readers: rng.random_range(1..=2),
-            trim: trim(&mut rng::stream(seed, "trim")),
+            trim: tiering::with_expiry(seed, trim(&mut rng::stream(seed, "trim"))),
             operator: operator(&mut rng::stream(seed, "operator")),
             metadata: metadata(&mut rng::stream(seed, "metadata")),
             groups: group::with_protocols(group::groups(&mut rng::stream(seed, "groups")), &mut rng::stream(seed, "group protocols")),

@@ -1,7 +1,7 @@
 //! Tiered storage in a run: the brokers' and topics' settings, and how badly the bucket behaves.
 
 use super::current::Plan;
-use super::{LOAD, MS, Retention, SECOND, pick};
+use super::{LOAD, MS, Retention, SECOND, Trim, pick};
 use crate::random::Random as _;
 use klamm_core::rng;
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ pub struct TieringKnobs {
     /// An object is lost or corrupted after this time, in ns. See [`Self::damages_segment`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damaged_at: Option<u64>,
-    /// From this time on, in ns, the bucket refuses writes until a segment is deleted.
+    /// From this time on, in ns, the bucket refuses writes until a listed segment is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full_at: Option<u64>,
     /// Has no effect. Some older tapes have it.
@@ -80,6 +80,15 @@ pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
         damaged_at: Some(mistakes.random_range(0..LOAD)),
         full_at: mistakes.random_bool(0.75).then(|| mistakes.random_range(4 * SECOND..LOAD)),
     })
+}
+
+/// A bucket fills up only if records expire by time, so half of the runs that plan that get such a retention.
+pub(super) fn with_expiry(seed: u64, trim: Option<Trim>) -> Option<Trim> {
+    let fills_up = tiering(seed).is_some_and(|knobs| knobs.full_at.is_some());
+    if !fills_up || rng::stream(seed, "full bucket").random_bool(0.5) {
+        return trim;
+    }
+    Some(Trim { retention: Some(Retention::Ms(12_000)), every: trim.and_then(|trim| trim.every) })
 }
 
 impl TieringKnobs {

@@ -125,7 +125,6 @@ impl Objects {
 
     fn delete(&mut self, keys: Vec<String>) {
         let existing: Vec<String> = keys.into_iter().filter(|key| self.by_key.remove(key).is_some()).collect();
-        self.is_full &= !existing.iter().any(|key| key.contains("/segments/"));
         self.changes.extend(existing.into_iter().map(|key| (key, Change::Deleted)));
     }
 
