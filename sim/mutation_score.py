@@ -20,19 +20,19 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 AREAS = {
-    "replication": r"core/src/(partition/|log/|broker/(replica/|fetcher/|alter_partition|api/(fetch|produce)/))",
-    "quorum": r"core/src/(quorum/|broker/(metadata|controller|lifecycle)/)",
-    "coordinators": r"core/src/(coordinator/|transaction/|broker/coordination/)",
+    "replication": r"core/(log/src/(partition|log)/|src/broker/(replica/|fetcher/|alter_partition|api/(fetch|produce)/))",
+    "quorum": r"core/(metadata/src/quorum/|src/broker/(metadata|controller|lifecycle)/)",
+    "coordinators": r"core/(coordinator/src/(groups|transaction)/|src/broker/coordination/)",
     # Without the offline repair tool, and the contract test.
-    "store": r"node/src/store/(?!repair|contract)",
-    "driver": r"node/src/\w+/(connection/|peer/|(driver|acceptor|framing|limiter|slow_lane|offload|buffer_pool)\.rs)",
+    "store": r"node/store/src/(?!repair|contract)",
+    "driver": r"node/\w+/src/(connection/|peer/|(driver|acceptor|framing|limiter|slow_lane|offload|buffer_pool)\.rs)",
 }
 PER_AREA = 12
 # Further candidates per area, which replace those that do not compile.
 SPARES = 14
 HALVES = ("guide", "final")
 SAMPLE = Path("mutations.json")
-SWITCHES = Path("core/src/probe.rs")
+SWITCHES = Path("core/protocol/src/probe.rs")
 SWITCH = """
 /// Whether a sampled mutation is on. Reports the first call for each.
 pub fn is_sampled(number: usize) -> bool {
@@ -108,7 +108,7 @@ def rewrite(source: str, mutations: list[Mutation]) -> str:
         for mutation in (it for it in mutations if it.body == (opening, closing)):
             (first, column), (last, end) = mutation.start, mutation.end
             changed = lines[first][:column] + mutation.replacement + lines[last][end:]
-            crate = "crate" if mutation.file.startswith("core/") else "klamm_core"
+            crate = "klamm_protocol"
             branches.append(f"if {crate}::probe::is_sampled({mutation.number}) {{")
             branches += [*lines[opening + 1 : first], changed, *lines[last + 1 : closing], "} else"]
         result[opening + 1 : closing] = [*branches, "{", *result[opening + 1 : closing], "}"]

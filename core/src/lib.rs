@@ -1,37 +1,12 @@
-//! The logic of klamm as sans-IO state machines: the Kafka codec, log, replication, metadata quorum, controller, group coordinator and
-//! clients.
+//! The broker: one sans-IO state machine that joins the log, the metadata and the coordinators.
 //!
-//! This crate uses no sockets, files, clocks, threads, tasks or global randomness. Callers pass in inputs and the time, and carry out the
-//! effects that it returns. That lets the same code run in the `klamm` node and in the deterministic simulator.
+//! It never uses a socket, file, clock, thread, task or global randomness. A driver passes in inputs and the time, and carries out the
+//! effects, so the same code runs in the node and in the simulator.
+//!
+//! It also re-exports the clients and the record format for applications.
 #![forbid(unsafe_code)]
 
 pub mod broker;
-pub mod client;
-#[doc(hidden)]
-pub mod collections;
-pub mod config;
-pub mod controller;
-pub mod coordinator;
-mod decode_errors;
-pub mod error;
-pub mod id;
-pub mod invariant;
-pub mod lag;
-pub mod log;
-mod net;
-pub mod partition;
-mod pattern;
-pub mod probe;
-pub mod protocol;
-pub mod quorum;
-mod region;
-pub mod remote;
-pub mod request;
-pub mod restore;
-pub mod rng;
-pub mod security;
-mod share;
-pub mod store;
-pub mod time;
-mod transaction;
-pub mod wire;
+
+pub use klamm_client as client;
+pub use klamm_protocol::{id, wire};

@@ -1,12 +1,12 @@
 //! The `conformance` command: runs the sequences of `klamm_spec` against a running cluster.
 
-use klamm::client::Connector;
-use klamm::client::admin::Admin;
-use klamm::clock::Clock;
-use klamm_core::client::io::Address;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::Now;
+use klamm_net::client::Connector;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::address::Address;
+use klamm_protocol::time::Now;
+use klamm_protocol::{Request, Response};
 use klamm_spec::{Endpoint, Failure, LocalFuture, Sequence, Summary, Transport};
+use klamm_sys::clock::Clock;
 use std::cell::RefCell;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand, ValueEnum};
-use klamm_jepsen::check::{Kind, Options, Verdict, check};
-use klamm_jepsen::edn::EdnOps;
-use klamm_jepsen::history::{History, JsonLines, Op};
+use klamm_checker::check::{Kind, Options, Verdict, check};
+use klamm_checker::edn::EdnOps;
+use klamm_checker::history::{History, JsonLines, Op};
 
 /// Consistency tests for Kafka-compatible logs, based on Jepsen's Kafka workload.
 #[derive(Parser)]

@@ -4,13 +4,13 @@ WORKDIR /src
 COPY . .
 # For `klamm --version`, because the build context has no .git.
 ARG KLAMM_COMMIT
-RUN cargo build --release --locked --bin klamm
+RUN cargo build --profile dist --locked --bin klamm
 
 FROM debian:bookworm-slim
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates libssl3 && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 1000 --user-group klamm \
     && install -d -o klamm -g root -m 775 /var/lib/kafka/data
-COPY --from=build /src/target/release/klamm /usr/local/bin/klamm
+COPY --from=build /src/target/dist/klamm /usr/local/bin/klamm
 # Testcontainers starts the node through this script of the apache/kafka image.
 COPY node/deploy/run /etc/kafka/docker/run
 # Numeric, so that Kubernetes can verify that it is not root.

@@ -3,11 +3,11 @@
 //! Prints one line per figure. The folder is emptied first, and left with what was written, so that Kafka's tools can look at it.
 
 use bytes::Bytes;
-use klamm::fs::Disk;
-use klamm::store::{Identity, MetaProperties, Options, Store, contract, format, open};
-use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
-use klamm_core::store::op::{Outcome, StoreOp, Stored};
-use klamm_core::wire::batch::Batch;
+use klamm_log::store::op::{Outcome, StoreOp, Stored};
+use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
+use klamm_protocol::wire::batch::Batch;
+use klamm_store::{Identity, MetaProperties, Options, Store, contract, format, open};
+use klamm_sys::fs::Disk;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -8,16 +8,10 @@ pub mod check;
 #[doc(hidden)]
 pub mod cli;
 pub mod cluster;
-pub mod model;
+mod model;
 pub mod plan;
 mod random;
 pub mod report;
 pub mod run;
-mod show;
 pub mod workload;
-mod world;
-
-pub use check::derived;
-pub use report::outcome;
-pub use run::{damage, shrink, tape};
-pub use world::{chance, disk, trace};
+pub mod world;

@@ -1,14 +1,13 @@
 //! What a broker is started with: its configuration, and what the store recovered from disk.
 
-use crate::config::{BrokerConfig, QuorumConfig};
-use crate::id::DirId;
-use crate::log::FoundDir;
 use bytes::Bytes;
+use klamm_config::{BrokerConfig, QuorumConfig};
+use klamm_log::log::FoundDir;
+use klamm_metadata::quorum::startup;
+use klamm_protocol::id::DirId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The file with the broker epoch and durability mode of the last registration.
-pub const EPOCH_FILE: &str = "broker-epoch";
 /// Default for [`Config::tail_bytes_max`].
 pub const TAIL_BYTES_DEFAULT: u64 = 16 << 20;
 /// Default for [`Config::reserve_bytes`].
@@ -33,7 +32,7 @@ impl Config {
     /// # Errors
     /// A quorum property is invalid, or the newest metadata snapshot is corrupt.
     pub fn of(broker: BrokerConfig, dir: DirId, found: &[FoundDir]) -> Result<Self, String> {
-        let quorum = QuorumConfig::new(&broker, dir, found)?;
+        let quorum = startup::configure(&broker, dir, found)?;
         Ok(Self { quorum, ..Self::new(broker) })
     }
 
@@ -44,7 +43,7 @@ impl Config {
     #[must_use]
     pub fn new(broker: BrokerConfig) -> Self {
         Self {
-            quorum: QuorumConfig::new(&broker, DirId(0), &[]).expect("the quorum properties were validated"),
+            quorum: startup::configure(&broker, DirId(0), &[]).expect("the quorum properties were validated"),
             broker,
             tail_bytes_max: TAIL_BYTES_DEFAULT,
             reserve_bytes: RESERVE_BYTES_DEFAULT,

@@ -11,12 +11,12 @@ use super::health_reports;
 use super::io::Lane;
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
-use crate::controller::{DirCondition, DirReport, HealthReport, Image, SLOWER_BY};
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, CallId, DirId};
-use crate::protocol::Response;
-use crate::time::Instant;
-use crate::{mutant, probe};
+use klamm_metadata::controller::{DirCondition, DirReport, HealthReport, Image, SLOWER_BY};
+use klamm_protocol::Response;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, CallId, DirId};
+use klamm_protocol::time::Instant;
+use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 /// The probation grows up to this many times `log.dir.probation.ms`. Relapses are forgotten after as long.

@@ -4,10 +4,10 @@
 //! therefore start each effect as soon as it is polled, in order per connection and per log.
 
 use super::io::{Halt, Lane, Level, Peer};
-use crate::id::{CallId, ConnId, CorrelationId, Ticket};
-use crate::protocol::{ApiKey, Request, Response};
-use crate::remote::RemoteOp;
-use crate::store::op::StoreOp;
+use klamm_log::remote::RemoteOp;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::id::{CallId, ConnId, CorrelationId, Ticket};
+use klamm_protocol::{ApiKey, Request, Response};
 
 /// An action that the driver performs for the broker.
 #[derive(Clone, Debug)]

@@ -11,15 +11,15 @@ use super::lifecycle::LifecycleEvent;
 use super::metadata::MetadataEvent;
 use super::replica::{Leadership, ReplicaEvent};
 use crate::broker::Effect;
-use crate::config::limits::Limits;
-use crate::controller::Change;
-use crate::controller::image::ResourceKind;
-use crate::id::CallId;
-use crate::mutant;
-use crate::partition::TRANSACTIONS_TOPIC;
-use crate::protocol::Response;
-use crate::store::op::Stored;
-use crate::transaction;
+use klamm_config::limits::Limits;
+use klamm_coordinator::transaction;
+use klamm_log::store::op::Stored;
+use klamm_metadata::controller::Change;
+use klamm_metadata::controller::image::ResourceKind;
+use klamm_protocol::Response;
+use klamm_protocol::id::CallId;
+use klamm_protocol::mutant;
+use klamm_protocol::topic::name::TRANSACTIONS_TOPIC;
 
 impl Broker {
     /// Runs until no event is left. Lower layers go first, so a handler never sees a layer below it with undelivered events from an earlier step.

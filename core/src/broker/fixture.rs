@@ -9,22 +9,22 @@ use super::metadata::{MetadataEvent, MetadataManager};
 use super::replica::{METADATA, ReplicaEvent, ReplicaManager};
 use super::storage::LogManager;
 use crate::broker::Effect;
-use crate::client::io::Address;
-use crate::collections::SortedMap;
-use crate::config::quorum::METADATA_FOLDER;
-use crate::config::{BrokerConfig, Endpoint, LogDir};
-use crate::controller::{Image, Record};
-use crate::id::{BrokerId, CallId, ConnId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
-use crate::log::{FoundDir, FoundLog, Recovered};
-use crate::partition::PartitionId;
-use crate::protocol::{Request, Response};
-use crate::request::Token;
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
-use crate::time::{Instant, Now, Timestamp};
-use crate::wire::batch::{Batch, Compression};
-use crate::wire::record::{BatchBuilder, Identity, Payload};
-use crate::wire::records::metadata::{BrokerEndpoint, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_config::{BrokerConfig, Endpoint, LogDir};
+use klamm_log::log::{FoundDir, FoundLog, Recovered};
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::{Image, Record};
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, CallId, ConnId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
+use klamm_protocol::request::Token;
+use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::records::metadata::{BrokerEndpoint, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 pub(crate) const ME: BrokerId = BrokerId(1);
@@ -134,10 +134,10 @@ pub(crate) fn partition(id: PartitionId, replicas: &[BrokerId], isr: &[BrokerId]
 }
 
 /// Asserts that `test` fails while `mutation` is active.
-pub(crate) fn catches(mutation: crate::probe::Mutation, test: fn()) {
-    crate::probe::activate(Some(mutation));
+pub(crate) fn catches(mutation: klamm_protocol::probe::Mutation, test: fn()) {
+    klamm_protocol::probe::activate(Some(mutation));
     let outcome = std::panic::catch_unwind(test);
-    crate::probe::activate(None);
+    klamm_protocol::probe::activate(None);
     assert!(outcome.is_err(), "{} was not caught", mutation.name());
 }
 

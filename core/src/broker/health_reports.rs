@@ -2,10 +2,10 @@
 //!
 //! It is a pre-vote for a topic name that cannot exist. Apache Kafka and older releases reject that with INVALID_REQUEST, and keep the connection.
 
-use crate::controller::{DirCondition, DirReport, HealthReport, Image};
-use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
-use crate::partition::PartitionId;
-use crate::wire::api::vote::{PartitionData, PartitionResult, TopicData, TopicResult, VoteRequest, VoteResponse};
+use klamm_metadata::controller::{DirCondition, DirReport, HealthReport, Image};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
+use klamm_protocol::wire::api::vote::{PartitionData, PartitionResult, TopicData, TopicResult, VoteRequest, VoteResponse};
 use std::time::Duration;
 
 /// Also the topic in a `DescribeLogDirs` request that asks for the condition of each directory. The response has it as the index of a partition.

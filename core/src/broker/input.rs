@@ -2,16 +2,16 @@
 
 use super::io::{Fetched, Unreachable};
 use super::{ProduceBatches, RecordCheck};
-use crate::id::{CallId, ConnId, ListenerId, Ticket};
-use crate::protocol::{Request, RequestHeader, Response};
-use crate::remote::RemoteOutcome;
-use crate::security::sasl::Verified;
-use crate::store::StoreFault;
-use crate::store::op::Stored;
-use crate::wire::api::fetch::FetchResponse;
-use crate::wire::api::produce::ProduceRequest;
-use crate::wire::batch::{BadBatch, Batch};
-use crate::wire::{Records, structure};
+use klamm_log::remote::RemoteOutcome;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::Stored;
+use klamm_metadata::security::sasl::Verified;
+use klamm_protocol::id::{CallId, ConnId, ListenerId, Ticket};
+use klamm_protocol::wire::api::fetch::FetchResponse;
+use klamm_protocol::wire::api::produce::ProduceRequest;
+use klamm_protocol::wire::batch::{BadBatch, Batch};
+use klamm_protocol::wire::{Records, structure};
+use klamm_protocol::{Request, RequestHeader, Response};
 use std::net::SocketAddr;
 
 /// An event that the driver passes to the broker.
@@ -147,12 +147,12 @@ fn fetched_batches(fetch: &FetchResponse) -> Fetched {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::Timestamp;
-    use crate::wire::api::fetch::{FetchableTopicResponse, PartitionData};
-    use crate::wire::api::vote::VoteResponse;
-    use crate::wire::batch::Compression;
-    use crate::wire::record::{BatchBuilder, Identity, Payload};
     use bytes::Bytes;
+    use klamm_protocol::time::Timestamp;
+    use klamm_protocol::wire::api::fetch::{FetchableTopicResponse, PartitionData};
+    use klamm_protocol::wire::api::vote::VoteResponse;
+    use klamm_protocol::wire::batch::Compression;
+    use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 
     fn batch(value: &'static str) -> Batch {
         let mut builder = BatchBuilder::new(Compression::None, None);

@@ -6,14 +6,14 @@ use super::api::share::Components;
 use super::context::{CallOutcome, Deadline, LOCAL, Phase, StoreOutcome};
 use super::dir_health::DirHealthMonitor;
 use super::io::{Fetched, Unreachable};
-use crate::id::{CallId, ConnId, CorrelationId, Ticket};
-use crate::mutant;
-use crate::partition::SHARE_STATE_TOPIC;
-use crate::protocol::RequestHeader;
-use crate::remote::RemoteOutcome;
-use crate::request::Token;
-use crate::store::StoreFault;
-use crate::time::Instant;
+use klamm_log::remote::RemoteOutcome;
+use klamm_log::store::StoreFault;
+use klamm_protocol::RequestHeader;
+use klamm_protocol::id::{CallId, ConnId, CorrelationId, Ticket};
+use klamm_protocol::mutant;
+use klamm_protocol::request::Token;
+use klamm_protocol::time::Instant;
+use klamm_protocol::topic::name::SHARE_STATE_TOPIC;
 
 /// A component that has timers. Timers with the same expiry fire in this order.
 #[derive(Clone, Copy, Debug)]

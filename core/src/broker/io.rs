@@ -1,8 +1,8 @@
 //! The types that the broker's [inputs](super::Input) and [effects](super::Effect) are made of.
 
-use crate::wire::batch::{BadBatch, Batch};
+use klamm_protocol::wire::batch::{BadBatch, Batch};
 
-pub use crate::net::{Lane, Peer, Unreachable};
+pub use klamm_protocol::address::{Lane, Peer, Unreachable};
 
 /// The batches of a `Fetch` response, per partition in response order. A corrupt batch fails only its own partition.
 pub type Fetched = Vec<Result<Vec<Batch>, BadBatch>>;

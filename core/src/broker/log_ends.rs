@@ -3,10 +3,11 @@
 //! It is a pre-vote for those partitions. Apache Kafka and older releases reject that with INVALID_REQUEST, and keep the connection.
 //! A log with a defect has a second entry without `PreVote`. Its offset is `min_end` of a repaired log, and -1 for a corrupt one.
 
-use crate::controller::{Conflict, Image, LogDefect, LogEnd};
-use crate::id::Offset;
-use crate::partition::{METADATA_TOPIC, PartitionId};
-use crate::wire::api::vote::{PartitionData, TopicData, VoteRequest};
+use klamm_log::partition::METADATA_TOPIC;
+use klamm_metadata::controller::{Conflict, Image, LogDefect, LogEnd};
+use klamm_protocol::id::Offset;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::wire::api::vote::{PartitionData, TopicData, VoteRequest};
 
 /// The partitions in one request, which keeps it within the limits of a Vote.
 pub(super) const REPORTS_MAX: usize = 200;
@@ -70,7 +71,7 @@ pub(super) fn decode(request: &VoteRequest) -> Vec<LogEnd> {
 mod tests {
     use super::*;
     use crate::broker::fixture::{Fixture, ME, T0};
-    use crate::id::{LeaderEpoch, PartitionIndex, Uuid};
+    use klamm_protocol::id::{LeaderEpoch, PartitionIndex, Uuid};
 
     #[test]
     fn each_log_keeps_its_end_and_its_defect() {

@@ -42,34 +42,22 @@ mod storage;
 mod tiering;
 mod view;
 
-/// `ApiVersions` for drivers.
-pub mod apis {
-    pub use super::api::versions::unsupported_api_versions;
-}
-
 pub use api::authentication::SaslConfig;
 pub use api::client_metrics::PushedMetrics;
 pub use api::produce::gate::ProduceEvent;
 pub use api::produce::record_check::{ProduceBatches, RecordCheck};
 pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAULT};
-pub use context::{Alert, CLOCK_TOLERANCE_MS, SecurityCounts, SecurityEvent};
+pub use context::{Alert, SecurityCounts, SecurityEvent};
 pub use effect::{Effect, is_for_controller};
 pub use health_reports::HEALTH_TOPIC;
 pub use input::{Input, batches_of, fetched_of};
-pub use lifecycle::{EPOCH_FILE, encode_epoch, ran_with_fsync};
 pub use maintenance::ScrubGauges;
 pub use metrics::{
     ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TieringGauges, TransactionGauges, UsageCounter,
 };
-pub use replica::{PENDING_MOVES_FILE, Traffic};
-pub use storage::{CATCH_UP_FILE, DIR_IDS_FILE};
+pub use replica::Traffic;
 pub use view::View;
 
-use crate::controller::Image;
-use crate::id::{BrokerId, ConnId, LogId, Offset};
-use crate::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
-use crate::rng::Rng;
-use crate::time::{Instant, Now, Timestamp};
 use alter_partition::AlterPartitionManager;
 use api::Api;
 use api::connections::QueuedRequest;
@@ -80,17 +68,19 @@ use controller::QuorumController;
 use coordination::{GroupRuntime, MarkerSender, Persister, ShareRuntime, TransactionRuntime};
 use dir_health::DirHealthMonitor;
 use fetcher::ReplicaFetchers;
+use klamm_log::files::DIR_IDS_FILE;
+use klamm_log::files::PENDING_MOVES_FILE;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::{BrokerId, ConnId, LogId, Offset};
+use klamm_protocol::rng::Rng;
+use klamm_protocol::time::{Instant, Now, Timestamp};
 use lifecycle::Lifecycle;
 use maintenance::LogMaintenance;
 use metadata::MetadataManager;
 use replica::ReplicaManager;
 use std::time::Duration;
-use storage::{LogManager, STALE_LOGS_FILE, restore_dir_ids};
+use storage::{LogManager, restore_dir_ids};
 use tiering::Tiering;
-
-/// The small files that a broker keeps in its log directories, besides those of the metadata log, the scrubber's position,
-/// [`CATCH_UP_FILE`] and [`PENDING_MOVES_FILE`].
-pub const FILES: [&str; 5] = [DIR_IDS_FILE, STALE_LOGS_FILE, EPOCH_FILE, HIGHS_FILE, STARTS_FILE];
 
 /// One node of a cluster: a broker, a controller, or both.
 #[derive(Clone, Debug)]

@@ -19,16 +19,16 @@ use crate::broker::api::{
     describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, log_level, producer_snapshots,
     security, topic_metadata, versions,
 };
-use crate::controller::security::{Planned, credentials, quotas};
-use crate::controller::{Plan, Planner, features, lists};
-use crate::error::ErrorCode;
-use crate::partition::OFFSETS_TOPIC;
-use crate::protocol::{Request, RequestHeader, Response};
-use crate::request::Token;
-use crate::security::Identity;
-use crate::wire::api::metadata::MetadataRequest;
-use crate::wire::api::streams_group_heartbeat::StreamsGroupHeartbeatRequest;
-use crate::wire::api::vote::VoteResponse;
+use klamm_metadata::controller::security::{Planned, credentials, quotas};
+use klamm_metadata::controller::{Plan, Planner, features, lists};
+use klamm_metadata::security::Identity;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::request::Token;
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::api::metadata::MetadataRequest;
+use klamm_protocol::wire::api::streams_group_heartbeat::StreamsGroupHeartbeatRequest;
+use klamm_protocol::wire::api::vote::VoteResponse;
+use klamm_protocol::{Request, RequestHeader, Response};
 
 impl Broker {
     /// Handles one request that is ready, and returns whether there was one.

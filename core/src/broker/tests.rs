@@ -3,13 +3,14 @@
 use super::context::Phase;
 use super::fixture::{at_ms, config, corrupt_at, found_metadata_log, recovered};
 use super::io::Halt;
-use super::{Broker, EPOCH_FILE, RecoveredNode};
+use super::{Broker, RecoveredNode};
 use crate::broker::{Effect, Input};
-use crate::invariant::tests::panics;
-use crate::log::Recovered;
-use crate::passes;
-use crate::store::op::{StoreOp, Stored};
-use crate::time::Now;
+use klamm_log::files::EPOCH_FILE;
+use klamm_log::log::Recovered;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::passes;
+use klamm_protocol::testing::panics;
+use klamm_protocol::time::Now;
 
 fn start(recovered: RecoveredNode) -> Broker {
     Broker::new(config(&[]), 7, recovered)

@@ -5,16 +5,18 @@ use super::api::client_metrics::PushedMetrics;
 use super::context::{Phase, SecurityCounts};
 use super::maintenance::ScrubGauges;
 use super::replica::METADATA;
-use crate::config::limits::Limits;
-use crate::config::{Layers, TopicConfig};
-use crate::controller::{DirCondition, Image};
-use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
-use crate::log::Log;
-use crate::partition::isr::Isr;
-use crate::partition::leader::Leader;
-use crate::partition::{OFFSETS_TOPIC, Partition, PartitionId, TRANSACTIONS_TOPIC};
-use crate::quorum::{Quorum, Voters};
-use crate::security::Authorizer;
+use klamm_config::limits::Limits;
+use klamm_config::{Layers, TopicConfig};
+use klamm_log::log::Log;
+use klamm_log::partition::Partition;
+use klamm_log::partition::isr::Isr;
+use klamm_log::partition::leader::Leader;
+use klamm_metadata::controller::{DirCondition, Image};
+use klamm_metadata::quorum::{Quorum, Voters};
+use klamm_metadata::security::Authorizer;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
+use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use std::time::Duration;
 
 /// A read-only view of a broker.
@@ -269,20 +271,20 @@ impl<'a> View<'a> {
 
     /// The monotonic time that the driver passed with the last input.
     #[must_use]
-    pub fn now(&self) -> crate::time::Instant {
+    pub fn now(&self) -> klamm_protocol::time::Instant {
         self.broker.cx.now()
     }
 
     /// The time of the last input by which tokens are valid: this node's clock, unless other nodes overrule it.
     #[must_use]
-    pub fn time_for_tokens(&self) -> crate::time::Timestamp {
+    pub fn time_for_tokens(&self) -> klamm_protocol::time::Timestamp {
         self.broker.cx.time().for_tokens()
     }
 
     /// The cluster's time at the last input: the one by which things expire, and the one with which they are stamped.
     #[doc(hidden)]
     #[must_use]
-    pub fn cluster_time(&self) -> (crate::time::Timestamp, crate::time::Timestamp) {
+    pub fn cluster_time(&self) -> (klamm_protocol::time::Timestamp, klamm_protocol::time::Timestamp) {
         (self.broker.cx.time().earliest(), self.broker.cx.wall())
     }
 
@@ -290,7 +292,7 @@ impl<'a> View<'a> {
     /// producer, and any other record with `ProducerId::NONE`. A classic group has no value while it rebalances, because that state is never written.
     #[doc(hidden)]
     #[must_use]
-    pub fn coordinator_records(&self, partition: &Partition) -> Option<Vec<(ProducerId, crate::wire::record::Payload)>> {
+    pub fn coordinator_records(&self, partition: &Partition) -> Option<Vec<(ProducerId, klamm_protocol::wire::record::Payload)>> {
         match &*partition.topic {
             OFFSETS_TOPIC => self.broker.groups.coordinator().dump(partition.id.index),
             TRANSACTIONS_TOPIC => self.broker.transactions.coordinator().dump(partition.id.index),

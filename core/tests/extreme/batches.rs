@@ -2,11 +2,11 @@
 
 use crate::consumer::RecordShape;
 use bytes::{BufMut as _, Bytes};
-use klamm_core::rng::Rng;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{self, BatchHeader, Compression};
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::structure::PLAIN_BYTES_MAX;
+use klamm_protocol::rng::Rng;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{self, BatchHeader, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::structure::PLAIN_BYTES_MAX;
 use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
 use rand::RngExt as _;
 use std::io::Write as _;

@@ -1,6 +1,6 @@
 //! A model of how Kafka's Java consumer reads the records of a batch. It shares no framing or record code with the broker.
 
-use klamm_core::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::batch::{Batch, Compression};
 use std::io::Read;
 
 /// The lengths of a record's key and value (`None` is null), and its number of headers.

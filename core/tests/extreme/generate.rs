@@ -3,12 +3,12 @@
 use crate::batches::{Sample, pick};
 use crate::node::frame;
 use bytes::Bytes;
-use klamm_core::id::{BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
-use klamm_core::protocol::{ApiKey, Request};
-use klamm_core::rng::{self, Rng};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::produce::ProduceRequest;
-use klamm_core::wire::value::Float64;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::produce::ProduceRequest;
+use klamm_protocol::wire::value::Float64;
+use klamm_protocol::{ApiKey, Request};
 use rand::RngExt as _;
 
 /// Entries and bytes of one request. Small enough for an unoptimized build; their product is a gigabyte and more.

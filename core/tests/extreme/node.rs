@@ -4,14 +4,14 @@ use crate::answer;
 use crate::bench::Bench;
 use bytes::Bytes;
 use klamm_core::broker::{Input, ProduceBatches, ProduceEvent};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{ConnId, CorrelationId, ListenerId, ProducerId, Uuid};
-use klamm_core::protocol::{Request, RequestHeader, Response, decode_request, encode_request, encode_response};
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_core::wire::api::produce::{ProduceRequest, ProduceResponse};
-use klamm_core::wire::work::Work;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{ConnId, CorrelationId, ListenerId, ProducerId, Uuid};
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
+use klamm_protocol::wire::api::produce::{ProduceRequest, ProduceResponse};
+use klamm_protocol::wire::work::Work;
+use klamm_protocol::{Request, RequestHeader, Response, decode_request, encode_request, encode_response};
 
 pub(crate) const MIB: u64 = 1 << 20;
 

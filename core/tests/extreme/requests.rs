@@ -3,17 +3,17 @@
 use crate::answer;
 use crate::bench::Bench;
 use crate::node::{MIB, create, frame, peak, ready};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
-use klamm_core::protocol::{Request, decode_request};
-use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
-use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::api::list_groups::ListGroupsRequest;
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
-use klamm_core::wire::record::Identity;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::list_groups::ListGroupsRequest;
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
+use klamm_protocol::wire::record::Identity;
+use klamm_protocol::{Request, decode_request};
 use std::time::Duration;
 
 fn fetch(topic: &str, partitions: impl Iterator<Item = i32>) -> FetchRequest {

@@ -2,24 +2,24 @@
 
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{BrokerId, ConnId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
-use klamm_core::passes;
-use klamm_core::store::op::StoreOp;
-use klamm_core::wire::api::api_versions::ApiVersionsRequest;
-use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse};
-use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
-use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
-use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult};
-use klamm_core::wire::api::describe_log_dirs::DescribeLogDirsRequest;
-use klamm_core::wire::api::describe_topic_partitions::{Cursor, DescribeTopicPartitionsRequest, TopicRequest};
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_core::wire::api::list_config_resources::ListConfigResourcesRequest;
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
-use klamm_core::wire::record::Identity;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{BrokerId, ConnId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_protocol::passes;
+use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
+use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse};
+use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
+use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
+use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult};
+use klamm_protocol::wire::api::describe_log_dirs::DescribeLogDirsRequest;
+use klamm_protocol::wire::api::describe_topic_partitions::{Cursor, DescribeTopicPartitionsRequest, TopicRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
+use klamm_protocol::wire::api::list_config_resources::ListConfigResourcesRequest;
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 fn create_request(name: &str, partitions: i32) -> CreateTopicsRequest {

@@ -1,22 +1,22 @@
 //! One broker over a store in memory that does what it is told, when it is told: what the core decides is seen effect by effect.
 
 use bytes::Bytes;
+use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::broker::io::Peer;
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode};
-use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, PartitionIndex, Ticket, Uuid};
-use klamm_core::log::producers::Producers;
-use klamm_core::log::{FoundDir, FoundLog, Recovered};
-use klamm_core::protocol::{Request, RequestHeader, Response};
-use klamm_core::store::op::{StoreOp, Stored};
-use klamm_core::store::{Cleaned, FoundTime, StoreFault};
-use klamm_core::time::{Instant, Now, Timestamp};
-use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
-use klamm_core::wire::batch::{BadBatch, Batch, Compression};
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::scan::find_time;
-use klamm_core::wire::work::Work;
+use klamm_log::log::producers::Producers;
+use klamm_log::log::{FoundDir, FoundLog, Recovered};
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{Cleaned, FoundTime, StoreFault};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, PartitionIndex, Ticket, Uuid};
+use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
+use klamm_protocol::wire::batch::{BadBatch, Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::scan::find_time;
+use klamm_protocol::wire::work::Work;
+use klamm_protocol::{Request, RequestHeader, Response};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -623,7 +623,7 @@ impl Bench {
 macro_rules! answer {
     ($kind:ident, $answer:expr) => {
         match $answer {
-            klamm_core::protocol::Response::$kind(body) => body,
+            klamm_protocol::Response::$kind(body) => body,
             other => panic!("another answer: {other:?}"),
         }
     };

@@ -3,15 +3,15 @@
 use crate::answer;
 use crate::bench::Bench;
 use crate::trio::Trio;
+use klamm_config::limits::Limit;
 use klamm_core::broker::{Alert, Broker};
-use klamm_core::config::limits::Limit;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{ConnId, Offset};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{ConnId, Offset};
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
+use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 const DAY_MS: i64 = 86_400_000;

@@ -2,33 +2,33 @@
 
 use crate::answer;
 use crate::bench::{Bench, NODE};
-use klamm_core::config::LogDir;
-use klamm_core::controller::features::SUPPORTED;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
-use klamm_core::passes;
-use klamm_core::store::op::StoreOp;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::alter_partition::{AlterPartitionRequest, BrokerState, PartitionData, TopicData};
-use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
-use klamm_core::wire::api::api_versions::ApiVersionsRequest;
-use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
-use klamm_core::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
-use klamm_core::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use klamm_core::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
-use klamm_core::wire::api::describe_log_dirs::DescribeLogDirsRequest;
-use klamm_core::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData as QuorumPartition, TopicData as QuorumTopic};
-use klamm_core::wire::api::describe_topic_partitions::{DescribeTopicPartitionsRequest, TopicRequest};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ReplicaState};
-use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponsePartition};
-use klamm_core::wire::api::offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic};
-use klamm_core::wire::api::vote::VoteRequest;
-use klamm_core::wire::record::Identity;
+use klamm_config::LogDir;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::features::SUPPORTED;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_protocol::passes;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::alter_partition::{AlterPartitionRequest, BrokerState, PartitionData, TopicData};
+use klamm_protocol::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
+use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
+use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
+use klamm_protocol::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
+use klamm_protocol::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
+use klamm_protocol::wire::api::describe_log_dirs::DescribeLogDirsRequest;
+use klamm_protocol::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData as QuorumPartition, TopicData as QuorumTopic};
+use klamm_protocol::wire::api::describe_topic_partitions::{DescribeTopicPartitionsRequest, TopicRequest};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ReplicaState};
+use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponsePartition};
+use klamm_protocol::wire::api::offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic};
+use klamm_protocol::wire::api::vote::VoteRequest;
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 /// The other broker.
@@ -223,7 +223,7 @@ fn each_listener_tells_what_it_serves() {
     let named = || ApiVersionsRequest { client_software_name: "a".to_owned(), client_software_version: "1".to_owned() };
     let of_clients = answer!(ApiVersions, bench.ask(4, named()));
     let of_nodes = answer!(ApiVersions, bench.ask_by(NODE, 4, named()));
-    let has = |response: &klamm_core::wire::api::api_versions::ApiVersionsResponse| {
+    let has = |response: &klamm_protocol::wire::api::api_versions::ApiVersionsResponse| {
         let keys: Vec<i16> = response.api_keys.iter().map(|key| key.api_key).collect();
         [0, 1, 52, 55, 59, 62].map(|key| keys.contains(&key))
     };
@@ -401,8 +401,8 @@ fn the_size_of_a_replica_is_told_whatever_its_role() {
     assert_eq!(size(&mut pair), [(led, 0)]);
 }
 
-pub(crate) fn reassigned(replicas: &[i32]) -> klamm_core::wire::api::alter_partition_reassignments::AlterPartitionReassignmentsRequest {
-    use klamm_core::wire::api::alter_partition_reassignments as api;
+pub(crate) fn reassigned(replicas: &[i32]) -> klamm_protocol::wire::api::alter_partition_reassignments::AlterPartitionReassignmentsRequest {
+    use klamm_protocol::wire::api::alter_partition_reassignments as api;
     let partition =
         api::ReassignablePartition { partition_index: PartitionIndex(0), replicas: Some(replicas.iter().copied().map(BrokerId).collect()) };
     let topic = api::ReassignableTopic { name: "t".to_owned(), partitions: vec![partition] };
@@ -488,7 +488,7 @@ fn a_throttled_follower_gets_no_more_than_its_share_until_it_is_in_sync() {
     assert_eq!(pair.fetch(topic, 0, CLIENT), Ok(first));
     assert_eq!(pair.fetch(topic, 4, CLIENT), Ok(0), "it has everything, and joins");
     assert_eq!(pair.partition().isr_nodes.len(), 2);
-    pair.bench.send(CLIENT, 9, klamm_core::wire::api::produce::ProduceRequest::default());
+    pair.bench.send(CLIENT, 9, klamm_protocol::wire::api::produce::ProduceRequest::default());
     assert_eq!(pair.fetch(topic, 0, CLIENT), Ok(first), "who is in sync is not held up");
 }
 

@@ -2,9 +2,9 @@
 
 use crate::answer;
 use crate::bench::Bench;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::Offset;
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::Offset;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use std::time::Duration;
 
 fn create_topic(bench: &mut Bench) {

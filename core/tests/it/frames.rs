@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use klamm_core::protocol::{ApiKey, Refused, decode_request, decode_response, encode_request, encode_response};
+use klamm_protocol::{ApiKey, Refused, decode_request, decode_response, encode_request, encode_response};
 
 struct Captured {
     client: String,

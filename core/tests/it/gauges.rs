@@ -2,9 +2,9 @@
 
 use crate::trio::Trio;
 use klamm_core::broker::{Gauges, LeaderGauges};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::BrokerId;
-use klamm_core::protocol::ApiKey;
+use klamm_protocol::ApiKey;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::BrokerId;
 use std::time::Duration;
 
 fn gauges(trio: &Trio, node: i32) -> Gauges {

@@ -2,11 +2,15 @@
 
 use crate::answer;
 use crate::bench::Bench;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::PartitionIndex;
-use klamm_core::security::acl::{Operation, Permission, ResourceType};
-use klamm_core::security::{AUTHORIZER, STANDARD_AUTHORIZER};
-use klamm_core::wire::api::{create_acls::*, delete_groups::*, find_coordinator::*, offset_fetch::*, sync_group::*};
+use klamm_metadata::security::acl::{Operation, Permission, ResourceType};
+use klamm_metadata::security::{AUTHORIZER, STANDARD_AUTHORIZER};
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::wire::api::create_acls::*;
+use klamm_protocol::wire::api::delete_groups::*;
+use klamm_protocol::wire::api::find_coordinator::*;
+use klamm_protocol::wire::api::offset_fetch::*;
+use klamm_protocol::wire::api::sync_group::*;
 
 /// The name of a topic and of a group to which all access is denied.
 const DENIED: &str = "denied";

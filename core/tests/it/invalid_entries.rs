@@ -2,13 +2,19 @@
 
 use crate::answer;
 use crate::bench::Bench;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{CorrelationId, PartitionIndex, Uuid};
-use klamm_core::protocol::{Request, encode_response};
-use klamm_core::security::acl::{Operation, Permission, ResourceType};
-use klamm_core::security::{AUTHORIZER, STANDARD_AUTHORIZER};
-use klamm_core::wire::api::{alter_configs as legacy, alter_partition_reassignments::*, create_acls::*, create_partitions::*};
-use klamm_core::wire::api::{create_topics::*, delete_topics::*, describe_configs::*, incremental_alter_configs::*};
+use klamm_metadata::security::acl::{Operation, Permission, ResourceType};
+use klamm_metadata::security::{AUTHORIZER, STANDARD_AUTHORIZER};
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{CorrelationId, PartitionIndex, Uuid};
+use klamm_protocol::wire::api::alter_configs as legacy;
+use klamm_protocol::wire::api::alter_partition_reassignments::*;
+use klamm_protocol::wire::api::create_acls::*;
+use klamm_protocol::wire::api::create_partitions::*;
+use klamm_protocol::wire::api::create_topics::*;
+use klamm_protocol::wire::api::delete_topics::*;
+use klamm_protocol::wire::api::describe_configs::*;
+use klamm_protocol::wire::api::incremental_alter_configs::*;
+use klamm_protocol::{Request, encode_response};
 
 const TOPIC: i8 = 2;
 
@@ -52,7 +58,7 @@ fn a_topic_whose_id_is_refused_as_a_duplicate_is_not_deleted_by_its_name() {
 
 #[test]
 fn records_can_be_deleted_unless_the_topic_is_only_compacted() {
-    use klamm_core::wire::api::delete_records::*;
+    use klamm_protocol::wire::api::delete_records::*;
     for (policy, expected) in [("", &[][..]), ("compact", &[E::POLICY_VIOLATION])] {
         let topics = vec![DeleteRecordsTopic { name: "t".into(), partitions: vec![DeleteRecordsPartition::default()] }];
         let (mut bench, _) = with_topic(&[("log.cleanup.policy", policy)]);

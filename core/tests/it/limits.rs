@@ -2,16 +2,16 @@
 
 use crate::answer;
 use crate::bench::Bench;
-use klamm_core::config::limits::Limit;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{ProducerEpoch, ProducerId, Sequence};
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
-use klamm_core::wire::record::Identity;
+use klamm_config::limits::Limit;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
+use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use klamm_protocol::wire::record::Identity;
 use std::ops::Range;
 use std::time::Duration;
 

@@ -2,16 +2,16 @@
 
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex};
-use klamm_core::passes;
-use klamm_core::store::op::StoreOp;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::api::metadata::MetadataRequest;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex};
+use klamm_protocol::passes;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::metadata::MetadataRequest;
 
 fn with_topic(name: &str) -> Bench {
     let mut bench = Bench::new(&[]);

@@ -1,9 +1,9 @@
 //! What nodes tell their operator of the cluster: when it changes, and once.
 
 use crate::trio::Trio;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::protocol::ApiKey;
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
+use klamm_protocol::ApiKey;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use std::time::Duration;
 
 fn with_records() -> Trio {

@@ -3,24 +3,26 @@
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use crate::trio::Trio;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{BrokerId, ConnId, Offset, PartitionIndex};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::store::op::StoreOp;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
-use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
-use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_core::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
-use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
-use klamm_core::wire::api::describe_producers::{DescribeProducersRequest, TopicRequest};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
-use klamm_core::wire::api::offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderTopic};
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{BrokerId, ConnId, Offset, PartitionIndex};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use klamm_protocol::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
+use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use klamm_protocol::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
+use klamm_protocol::wire::api::describe_producers::{DescribeProducersRequest, TopicRequest};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
+use klamm_protocol::wire::api::offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderTopic};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 const ADMIN: ConnId = ConnId(9);

@@ -3,20 +3,20 @@
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use klamm_core::broker::{Input, SaslConfig};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, ConnId, ListenerId};
-use klamm_core::security::Secret;
-use klamm_core::security::sasl::{Client, Listener, Login, Mechanism, Verified};
-use klamm_core::security::scram::Scram;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::alter_user_scram_credentials::{
+use klamm_metadata::security::Secret;
+use klamm_metadata::security::sasl::{Client, Listener, Login, Mechanism, Verified};
+use klamm_metadata::security::scram::Scram;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, ConnId, ListenerId};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use klamm_core::wire::api::metadata::MetadataRequest;
-use klamm_core::wire::api::sasl_authenticate::SaslAuthenticateRequest;
-use klamm_core::wire::api::sasl_handshake::SaslHandshakeRequest;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_protocol::wire::api::metadata::MetadataRequest;
+use klamm_protocol::wire::api::sasl_authenticate::SaslAuthenticateRequest;
+use klamm_protocol::wire::api::sasl_handshake::SaslHandshakeRequest;
 use std::time::Duration;
 
 const SCRAM: Mechanism = Mechanism::Scram(Scram::Sha256);

@@ -3,16 +3,16 @@
 use crate::answer;
 use crate::trio::Trio;
 use klamm_core::broker::HEALTH_TOPIC;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::BrokerId;
-use klamm_core::security::acl::{Operation, Permission, ResourceType};
-use klamm_core::security::{ALLOW_EVERYONE, AUTHORIZER, MISSING_AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
-use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};
-use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
-use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use klamm_core::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::api::unregister_broker::UnregisterBrokerRequest;
+use klamm_metadata::security::acl::{Operation, Permission, ResourceType};
+use klamm_metadata::security::{ALLOW_EVERYONE, AUTHORIZER, MISSING_AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::wire::api::create_acls::{AclCreation, CreateAclsRequest};
+use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
+use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_protocol::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::unregister_broker::UnregisterBrokerRequest;
 use std::time::Duration;
 
 const NODES: [i32; 3] = [1, 2, 3];

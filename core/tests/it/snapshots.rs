@@ -4,15 +4,17 @@
 use crate::answer;
 use crate::bench::{Bench, NODE};
 use crate::trio::{Trio, flip};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
-use klamm_core::log::snapshot::SnapshotId;
-use klamm_core::passes;
-use klamm_core::protocol::Response;
-use klamm_core::store::op::StoreOp;
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_core::wire::api::fetch_snapshot::{self as api, FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshot};
-use klamm_core::wire::api::metadata::MetadataRequest;
+use klamm_log::log::snapshot::SnapshotId;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::Response;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex};
+use klamm_protocol::passes;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::wire::api::fetch_snapshot::{
+    self as api, FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshot,
+};
+use klamm_protocol::wire::api::metadata::MetadataRequest;
 use std::time::Duration;
 
 const TINY: &[(&str, &str)] = &[

@@ -1,27 +1,27 @@
 //! Three brokers, each a voter, over stores in memory: what one asks of another arrives at once, and time passes from deadline to deadline.
 
 use bytes::Bytes;
+use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::broker::io::{Halt, Lane, Unreachable};
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode, fetched_of};
-use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{
+use klamm_log::log::checkpoint::{SYNCED_METADATA, encode_tail};
+use klamm_log::log::producers::Producers;
+use klamm_log::log::segments::Segment;
+use klamm_log::log::{FoundDir, FoundLog, Recovered};
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{Located, Region, StoreFault};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{
     BrokerId, CallId, ConnId, CorrelationId, DirId, LeaderEpoch, ListenerId, LogId, Offset, PartitionIndex, Ticket, Uuid,
 };
-use klamm_core::log::checkpoint::{SYNCED_METADATA, encode_tail};
-use klamm_core::log::producers::Producers;
-use klamm_core::log::segments::Segment;
-use klamm_core::log::{FoundDir, FoundLog, Recovered};
-use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response};
-use klamm_core::store::op::{StoreOp, Stored};
-use klamm_core::store::{Located, Region, StoreFault};
-use klamm_core::time::{Instant, Now, Timestamp};
-use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use klamm_core::wire::batch::{Batch, BatchHeader, Compression};
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::{Chunk, Records};
+use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use klamm_protocol::wire::batch::{Batch, BatchHeader, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::{Chunk, Records};
+use klamm_protocol::{ApiKey, Request, RequestHeader, Response};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 

@@ -3,11 +3,11 @@
 use super::client::{self, Clients, Make, Transactions};
 use super::nemesis::Nemesis;
 use clap::ValueEnum;
-use klamm::clock::Clock;
-use klamm_core::client::consumer;
-use klamm_core::client::io::Address;
-use klamm_jepsen::check;
-use klamm_jepsen::workload::{self, SubVia};
+use klamm_checker::check;
+use klamm_checker::workload::{self, SubVia};
+use klamm_client::consumer;
+use klamm_protocol::address::Address;
+use klamm_sys::clock::Clock;
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,10 +1,10 @@
 //! The workload and its history, shared by all clients of a run and its nemesis. Decides the order of what happened: what is written first is first.
 
 use super::share::ShareWorkload;
-use klamm::clock::Clock;
-use klamm_core::rng::{self, Rng};
-use klamm_jepsen::history::{Action, Completion, History, Process, Recorder, Stage};
-use klamm_jepsen::workload::Workload;
+use klamm_checker::history::{Action, Completion, History, Process, Recorder, Stage};
+use klamm_checker::workload::Workload;
+use klamm_protocol::rng::{self, Rng};
+use klamm_sys::clock::Clock;
 use std::sync::{Mutex, MutexGuard};
 
 pub(super) struct Book {

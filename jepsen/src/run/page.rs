@@ -7,8 +7,8 @@ mod chart;
 use super::store::Outcome;
 pub(super) use bands::LAST_PHASE;
 use bands::Times;
-use klamm_jepsen::check::{Case, Found, Kind};
-use klamm_jepsen::history::{Action, History, Op, Process, Stage, write_json_line};
+use klamm_checker::check::{Case, Found, Kind};
+use klamm_checker::history::{Action, History, Op, Process, Stage, write_json_line};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -171,8 +171,8 @@ impl Name {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_jepsen::check::{Options, check};
-    use klamm_jepsen::history::{Completion, Key, Offset, Recorder, Value};
+    use klamm_checker::check::{Options, check};
+    use klamm_checker::history::{Completion, Key, Offset, Recorder, Value};
 
     #[test]
     fn the_page_shows_faults_and_the_operations_behind_an_anomaly() {

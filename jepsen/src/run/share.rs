@@ -1,11 +1,11 @@
 //! The share workload: every client sends to a few keys, polls as a member of one share group, and acknowledges each poll.
 
-use klamm::client::admin::{Admin, unexpected_response};
-use klamm_core::client::io::Address;
-use klamm_core::protocol::Response;
-use klamm_core::rng::Rng;
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_jepsen::history::{Acknowledged, Action, Key, Mop, Offset, Op, Process, Stage, Value};
+use klamm_checker::history::{Acknowledged, Action, Key, Mop, Offset, Op, Process, Stage, Value};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::Response;
+use klamm_protocol::address::Address;
+use klamm_protocol::rng::Rng;
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use rand::RngExt as _;
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
 //! The folder of a run: what clients saw, in both forms, the verdict, and the page. Decides what makes a run invalid besides its history.
 
 use super::page::page;
-use klamm_jepsen::check::{Kind, Report, Verdict};
-use klamm_jepsen::edn::write_edn_line;
-use klamm_jepsen::history::{History, Op, write_json_line};
+use klamm_checker::check::{Kind, Report, Verdict};
+use klamm_checker::edn::write_edn_line;
+use klamm_checker::history::{History, Op, write_json_line};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,9 +1,9 @@
 //! `--tiered`: enables tiered storage on each topic that the clients create, and counts the bytes that the nodes read from the bucket.
 
 use super::world::World;
-use klamm::client::admin::{Admin, unexpected_response};
-use klamm_core::protocol::Response;
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::Response;
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -67,7 +67,7 @@ impl Tiering {
 /// Enables tiering on the topics that are not in `tiered`.
 async fn enable(admin: &mut Admin, tiered: &mut BTreeSet<String>) -> Result<(), String> {
     let names = admin.metadata(None).await?.topics.into_iter().filter(|topic| !topic.is_internal).filter_map(|topic| topic.name);
-    let config = AlterableConfig { name: klamm_core::config::remote::ENABLE.into(), config_operation: 0, value: Some("true".into()) };
+    let config = AlterableConfig { name: klamm_config::remote::ENABLE.into(), config_operation: 0, value: Some("true".into()) };
     let resource = |resource_name| AlterConfigsResource { resource_type: TOPIC_RESOURCE, resource_name, configs: vec![config.clone()] };
     let resources: Vec<_> = names.filter(|name| !tiered.contains(name)).map(resource).collect();
     if resources.is_empty() {

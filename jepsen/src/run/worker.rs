@@ -3,7 +3,7 @@
 
 use super::book::Book;
 use super::client::{Client, Clients};
-use klamm_jepsen::history::{Action, Completion, Process};
+use klamm_checker::history::{Action, Completion, Process};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 //! The networks, the mounts and every process live in kernel namespaces of this run. They end with it however it ends, so that nothing is ever
 //! left to be removed.
 
-use klamm_core::client::io::Address;
+use klamm_protocol::address::Address;
 use std::collections::BTreeSet;
 use std::env;
 use std::os::unix::fs::MetadataExt as _;

@@ -106,6 +106,6 @@ fn a_missing_program_is_exit_code_3_and_names_its_package() {
 
 #[test]
 fn the_report_does_not_present_a_backlog_as_latency() {
-    let report = String::from_utf8(check(&[], include_str!("real/three-nodes.jsonl")).stdout).expect("text");
+    let report = String::from_utf8(check(&[], include_str!("../../check/tests/it/real/three-nodes.jsonl")).stdout).expect("text");
     assert!(report.contains("oldest record still unread after a poll") && !report.contains("real-time lag"), "{report}");
 }

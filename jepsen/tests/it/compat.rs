@@ -5,8 +5,8 @@ mod flags;
 #[path = "../../../.ci/compat/json.rs"]
 mod json;
 
-use klamm_jepsen::edn::EdnOps;
-use klamm_jepsen::history::{JsonLines, Op, write_json_line};
+use klamm_checker::edn::EdnOps;
+use klamm_checker::history::{JsonLines, Op, write_json_line};
 use std::process::Command;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_klamm-jepsen");

@@ -5,14 +5,14 @@ mod selection;
 use super::Failure;
 use super::ask::{Bootstrap, accept, ask_any, run};
 use super::output::{Output, Table, outln};
-use crate::client::admin::{Admin, unexpected_response};
 use clap::{Args, Subcommand};
-use klamm_core::collections::SharedSort as _;
-use klamm_core::protocol::Response;
-use klamm_core::security::acl::{self, Operation, PatternType, Permission, ResourceType};
-use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};
-use klamm_core::wire::api::delete_acls::{DeleteAclsFilter, DeleteAclsMatchingAcl, DeleteAclsRequest};
-use klamm_core::wire::api::describe_acls::DescribeAclsRequest;
+use klamm_metadata::security::acl::{self, Operation, PatternType, Permission, ResourceType};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::Response;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::wire::api::create_acls::{AclCreation, CreateAclsRequest};
+use klamm_protocol::wire::api::delete_acls::{DeleteAclsFilter, DeleteAclsMatchingAcl, DeleteAclsRequest};
+use klamm_protocol::wire::api::describe_acls::DescribeAclsRequest;
 use selection::Selection;
 
 /// Add, list and remove ACLs

@@ -2,16 +2,16 @@
 
 use super::Failure;
 use super::output::printable;
-use crate::client::Connector;
-use crate::client::admin::Admin;
-use crate::config::client;
-use crate::config::given::Given;
 use clap::Args;
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::Address;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
+use klamm_net::client::Connector;
+use klamm_net::client::admin::Admin;
+use klamm_net::config::client;
+use klamm_net::config::given::Given;
+use klamm_protocol::address::Address;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
+use klamm_protocol::{Request, Response};
 use std::ffi::OsString;
 use std::future::Future;
 use std::path::PathBuf;

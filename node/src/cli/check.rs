@@ -6,20 +6,20 @@ use super::Failure;
 use super::ask::{self, Bootstrap};
 use super::format::load;
 use super::output::{Output, outln, printable};
-use crate::clock::Clock;
-use crate::config::{Config, Loaded};
-use crate::preflight::Inspection;
-use crate::remote;
-use crate::security::Security;
-use crate::store::MetaProperties;
 use clap::Args;
-use klamm_core::config::known::{self, Class};
-use klamm_core::config::limits::{Limit, Limits, MEMORY, Usage};
-use klamm_core::config::remote::is_hidden;
-use klamm_core::config::{ineffective, security, topic};
-use klamm_core::controller::image::{Resource, ResourceKind};
-use klamm_core::controller::{Agreement, is_cordon};
-use klamm_core::security::{AUTHORIZER, MISSING_AUTHORIZER};
+use klamm_config::known::{self, Class};
+use klamm_config::limits::{Limit, Limits, MEMORY, Usage};
+use klamm_config::remote::is_hidden;
+use klamm_config::{ineffective, security, topic};
+use klamm_metadata::controller::image::{Resource, ResourceKind};
+use klamm_metadata::controller::{Agreement, is_cordon};
+use klamm_metadata::security::{AUTHORIZER, MISSING_AUTHORIZER};
+use klamm_net::config::{Config, Loaded};
+use klamm_server::bootstrap::preflight::Inspection;
+use klamm_server::remote;
+use klamm_server::security::Security;
+use klamm_store::MetaProperties;
+use klamm_sys::clock::Clock;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -188,7 +188,7 @@ fn has_no_effect(resource: &Resource, key: &str, value: &str) -> bool {
         // These depend on the file of their node, and are reported with it.
         ResourceKind::Broker if security::affects_access(key) || is_cordon(key, value) => false,
         ResourceKind::Broker => known::class(key) != Some(Class::Used) || ineffective::reason(key, value).is_some(),
-        ResourceKind::Group => klamm_core::config::group::keys().iter().all(|known| known.name != key),
+        ResourceKind::Group => klamm_config::group::keys().iter().all(|known| known.name != key),
         ResourceKind::BrokerLogger => true,
         ResourceKind::ClientMetrics => false,
     }

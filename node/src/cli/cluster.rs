@@ -19,10 +19,10 @@ use super::configs::{self, BROKER};
 use super::configure::Target;
 use super::confirm::Confirm;
 use super::output::{Output, Table, outln};
-use crate::client::admin::Admin;
 use clap::{Args, Subcommand};
-use klamm_core::collections::SharedSort as _;
-use klamm_core::id::BrokerId;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::id::BrokerId;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -185,7 +185,7 @@ impl Config {
         let (at, name) = (self.broker.map(find).transpose()?, self.broker.map(|id| id.to_string()).unwrap_or_default());
         let changes = configs::changes(&self.set, &self.unset)?;
         if !changes.is_empty() {
-            let is_known = |key: &str| self.force || crate::config::judge::is_known(key);
+            let is_known = |key: &str| self.force || klamm_net::config::judge::is_known(key);
             configs::check_keys(admin, at.as_ref(), (BROKER, &name), &changes, is_known).await?;
             return Target { kind: BROKER, name: &name, at: at.as_ref() }.configure(admin, &changes, self.confirm).await;
         }

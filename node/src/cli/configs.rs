@@ -1,11 +1,11 @@
 //! Reads and changes the dynamic configs of topics, brokers and groups.
 
 use super::ask::accept;
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::io::Address;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult};
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult};
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::{Request, Response};
 
 /// Topics in one request.
 const BATCH: usize = 1000;

@@ -7,12 +7,12 @@ use super::log_dirs::LogDirs;
 use super::output::outln;
 use super::position::Position;
 use super::{offsets, time};
-use crate::client::admin::Admin;
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::Address;
-use klamm_core::config::{Layers, Properties, Source, topic};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::incremental_alter_configs::AlterableConfig;
+use klamm_config::{Layers, Properties, Source, topic};
+use klamm_net::client::admin::Admin;
+use klamm_protocol::address::Address;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::incremental_alter_configs::AlterableConfig;
 use std::collections::BTreeMap;
 
 /// The topic configs that decide which records are deleted.

@@ -4,9 +4,9 @@ use super::Failure;
 use super::format::Format;
 use super::logging::Logging;
 use super::serve::Serve;
-use crate::config::given::Given;
-use crate::config::{self, environment};
 use clap::Args;
+use klamm_net::config::given::Given;
+use klamm_net::config::{self, environment};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 

@@ -10,5 +10,5 @@ pub(super) fn raise() {
     // macOS refuses its own hard limit, which is infinite, but accepts `OPEN_MAX`. If both fail, the soft limit stays.
     let _ = set(limit.maximum).or_else(|_| set(limit.current.max(Some(10_240))));
     let current = getrlimit(Resource::Nofile).current.and_then(|current| usize::try_from(current).ok());
-    crate::descriptors::set_limit(current.unwrap_or(usize::MAX));
+    klamm_sys::descriptors::set_limit(current.unwrap_or(usize::MAX));
 }

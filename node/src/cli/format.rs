@@ -1,14 +1,14 @@
 //! `klamm format`: writes the cluster, node and directory ids to the log directories before the first start.
 
 use super::Failure;
-use crate::clock::Clock;
-use crate::config::given::Given;
-use crate::config::{self, Config, Loaded, environment};
-use crate::founding::{self, Founders};
-use crate::identity::{self, Plan};
-use crate::preflight;
 use clap::{Args, FromArgMatches as _};
-use klamm_core::controller::security::bootstrap_checkpoint;
+use klamm_metadata::controller::security::bootstrap_checkpoint;
+use klamm_net::config::given::Given;
+use klamm_net::config::{self, Config, Loaded, environment};
+use klamm_server::bootstrap::identity::{self, Plan};
+use klamm_server::bootstrap::initial_voters::{self as founding, Founders};
+use klamm_server::bootstrap::preflight;
+use klamm_sys::clock::Clock;
 use std::path::PathBuf;
 
 /// Format the empty directories in `log.dirs` before a node's first start

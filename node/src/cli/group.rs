@@ -11,13 +11,13 @@ use super::Failure;
 use super::ask::{Bootstrap, accept, address, briefly, run};
 use super::confirm::Confirm;
 use super::output::{Output, Table, outln, printable};
-use crate::client::admin::{Admin, unexpected_response};
 use clap::{Args, Subcommand};
-use klamm_core::client::io::Address;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
-use klamm_core::wire::api::list_groups::{ListGroupsRequest, ListedGroup};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
+use klamm_protocol::wire::api::list_groups::{ListGroupsRequest, ListedGroup};
+use klamm_protocol::{Request, Response};
 use serde_json::json;
 
 /// List, describe, configure and delete groups, and reset their offsets

@@ -1,13 +1,14 @@
 //! Binds a node's HTTP port before the node starts.
 
-use crate::config::Config;
-use crate::fs::Disk;
-use crate::http::Protection;
-use crate::identity::NamedDisk;
-use crate::status::Status;
-use crate::{Node, http};
-use klamm_core::client::io::Address;
-use klamm_core::security::AUTHORIZER;
+use crate::monitoring::http;
+use crate::monitoring::http::Protection;
+use crate::monitoring::status::Status;
+use klamm_metadata::security::AUTHORIZER;
+use klamm_net::config::Config;
+use klamm_protocol::address::Address;
+use klamm_server::Node;
+use klamm_server::bootstrap::identity::NamedDisk;
+use klamm_sys::fs::Disk;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -46,7 +47,8 @@ impl Pages {
         let broker = bound.filter(|_| config.roles.broker).map(|bound| {
             // The certificate names the advertised host.
             let advertised = config.listeners.advertised.iter().find(|it| it.name == *name && viewer.security().to_brokers().has_tls());
-            let host = advertised.map(|it| if it.host.is_empty() { crate::identity::host_name() } else { it.host.clone() });
+            let host =
+                advertised.map(|it| if it.host.is_empty() { klamm_server::bootstrap::identity::host_name() } else { it.host.clone() });
             let port = advertised.map(|it| it.port).filter(|port| *port != 0);
             Address { host: host.unwrap_or_else(|| bound.ip().to_string()), port: port.unwrap_or(bound.port()) }
         });

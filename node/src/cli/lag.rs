@@ -2,10 +2,10 @@
 
 use super::Failure;
 use super::logging::Logging;
-use crate::clock::Clock;
-use crate::http;
-use crate::lag::{Bell, ConfigFile, Monitor};
+use crate::monitoring::http;
+use crate::monitoring::lag::{Bell, ConfigFile, Monitor};
 use clap::{Args, Subcommand};
+use klamm_sys::clock::Clock;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;

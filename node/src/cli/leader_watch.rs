@@ -1,10 +1,10 @@
 //! Names the partitions that a producer or consumer is waiting for. The clients themselves retry silently.
 
 use super::ask::address;
-use crate::client::admin::Admin;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::BrokerId;
-use klamm_core::wire::api::metadata::MetadataResponse;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::wire::api::metadata::MetadataResponse;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(2500);

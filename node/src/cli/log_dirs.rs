@@ -1,13 +1,13 @@
 //! What the brokers report about their log directories: the sizes and tiers of replicas, and whether they are cordoned.
 
 use super::ask::{accept, address};
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::TopicPartition;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::id::BrokerId;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult, KlammTiers};
-use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponseBroker, MetadataResponseTopic};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult, KlammTiers};
+use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseBroker, MetadataResponseTopic};
+use klamm_protocol::{Request, Response};
 
 #[derive(Debug, Default)]
 pub(super) struct LogDirs {

@@ -47,7 +47,7 @@ impl Logging {
                 .map_err(|e| vec![format!("`--log-level {level}`: {e}; want error, warn, info, debug or trace")])?,
             None => EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default)),
         };
-        crate::logging::start(filter, matches!(self.log_format, LogFormat::Json));
+        klamm_sys::logging::start(filter, matches!(self.log_format, LogFormat::Json));
         Ok(())
     }
 }

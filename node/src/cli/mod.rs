@@ -112,14 +112,14 @@ enum Command {
 type Failure = Vec<String>;
 
 pub fn main() -> ExitCode {
-    crate::sys::fs::private::restrict_umask();
+    klamm_sys::fs::private::restrict_umask();
     let done = match Cli::parse_from(command_first(std::env::args_os().collect())).command {
         Command::Serve(serve) => serve.run(),
         Command::Format(format) => format.run(),
         Command::Check(check) => check.run(),
         Command::PrepareForKafka(prepare) => prepare.run(),
         Command::Id => {
-            output::outln!("{}", crate::identity::new_uuid());
+            output::outln!("{}", klamm_server::bootstrap::identity::new_uuid());
             Ok(())
         }
         Command::Container(container) => container.run(),

@@ -3,14 +3,14 @@
 use super::ask::{accept, briefly, leader};
 use super::position::{Base, Position};
 use super::time;
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::Address;
-use klamm_core::collections::{SharedSort as _, SortedMap};
-use klamm_core::id::{BrokerId, Offset};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::{SharedSort as _, SortedMap};
+use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::{Request, Response};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;

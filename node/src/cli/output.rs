@@ -99,6 +99,6 @@ pub(super) fn columns(rows: &[Vec<String>]) {
 }
 
 /// Broker ids as a cell.
-pub(super) fn ids(ids: &[klamm_core::id::BrokerId]) -> Value {
+pub(super) fn ids(ids: &[klamm_protocol::id::BrokerId]) -> Value {
     ids.iter().map(|id| id.0).collect()
 }

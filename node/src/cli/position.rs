@@ -4,8 +4,8 @@ use super::time::{self, PLAUSIBLE_MIN};
 use jiff::civil::{Date, DateTime};
 use jiff::fmt::temporal::Pieces;
 use jiff::{Span, SpanRelativeTo, tz};
-use klamm_core::id::Offset;
-use klamm_core::time::Timestamp;
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Timestamp;
 
 pub(super) const HELP: &str = "\
 Positions:

@@ -3,13 +3,14 @@
 use super::Failure;
 use super::format::load;
 use super::serve::world;
-use crate::config::Config;
-use crate::config::bucket::ENABLE;
-use crate::identity::{self, Found};
-use crate::store::{CLEAN_FILE, Identity, takeover};
-use crate::sys::fs::Disk;
-use crate::{Node, Stopped, preflight};
 use clap::Args;
+use klamm_net::config::Config;
+use klamm_net::config::bucket::ENABLE;
+use klamm_server::bootstrap::identity::{self, Found};
+use klamm_server::bootstrap::preflight;
+use klamm_server::{Node, Stopped};
+use klamm_store::{CLEAN_FILE, Identity, takeover};
+use klamm_sys::fs::Disk;
 use std::path::{Path, PathBuf};
 
 /// Make the directories of a stopped or crashed node ready for Apache Kafka

@@ -1,11 +1,11 @@
 //! Finds out whether a node runs klamm or Apache Kafka, from its `ApiVersions` response.
 
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::io::Address;
-use klamm_core::controller::bootstrap::METADATA_VERSION;
-use klamm_core::controller::features::METADATA_FEATURE;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use klamm_metadata::controller::bootstrap::METADATA_VERSION;
+use klamm_metadata::controller::features::METADATA_FEATURE;
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use klamm_protocol::{Request, Response};
 use std::fmt;
 
 /// `CreateDelegationToken` and `DescribeDelegationToken`. Every listener of Kafka has one of them, and klamm has neither.

@@ -3,17 +3,17 @@
 use super::Failure;
 use super::ask::{Bootstrap, accept, ask_any, name, run};
 use super::output::{Output, Table, outln, printable};
-use crate::client::admin::{Admin, unexpected_response};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
-use klamm_core::collections::SharedSort as _;
-use klamm_core::protocol::Response;
-use klamm_core::security::quota::{
+use klamm_metadata::security::quota::{
     CLIENT_ID, CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, IP, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE, USER,
 };
-use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
-use klamm_core::wire::api::describe_client_quotas::{self, DescribeClientQuotasRequest};
-use klamm_core::wire::value::Float64;
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::Response;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use klamm_protocol::wire::api::describe_client_quotas::{self, DescribeClientQuotasRequest};
+use klamm_protocol::wire::value::Float64;
 use std::net::IpAddr;
 
 const KEYS: [&str; 5] = [PRODUCER_BYTE_RATE, CONSUMER_BYTE_RATE, REQUEST_PERCENTAGE, CONTROLLER_MUTATION_RATE, CONNECTION_CREATION_RATE];

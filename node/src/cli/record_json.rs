@@ -5,10 +5,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use klamm_core::client::TopicPartition;
-use klamm_core::id::PartitionIndex;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::record::{Header, Payload, Record};
+use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::record::{Header, Payload, Record};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -119,7 +119,7 @@ fn take(mut object: Map<String, Value>) -> Result<(Option<Bytes>, Option<Bytes>)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::id::Offset;
+    use klamm_protocol::id::Offset;
 
     #[test]
     fn every_kind_of_bytes_survives() {

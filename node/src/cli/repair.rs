@@ -2,15 +2,15 @@
 
 use super::Failure;
 use super::format::load;
-use crate::config::Config;
-use crate::founding;
-use crate::fs::Disk;
-use crate::store::properties;
-use crate::store::repair::{Damage, Directory};
-use crate::store::takeover::CLEANER_FILE;
 use clap::Args;
-use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::id::{BrokerId, Offset};
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_net::config::Config;
+use klamm_protocol::id::{BrokerId, Offset};
+use klamm_server::bootstrap::initial_voters as founding;
+use klamm_store::properties;
+use klamm_store::repair::{Damage, Directory};
+use klamm_store::takeover::CLEANER_FILE;
+use klamm_sys::fs::Disk;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs as _};
@@ -67,7 +67,7 @@ impl Repair {
                 given.fallback("log.dirs", self.data.as_deref().unwrap_or(Path::new("klamm-data")).display().to_string());
             }
         })?;
-        crate::preflight::check(&loaded.config.log_dirs).map_err(|error| vec![error])?;
+        klamm_server::bootstrap::preflight::check(&loaded.config.log_dirs).map_err(|error| vec![error])?;
         // Kafka does not update the layout files, bounds and compaction checkpoints, so intact batches could count as corrupt.
         if let Some(path) = loaded.config.log_dirs.iter().find(|path| path.join(CLEANER_FILE).exists()) {
             let advice = "start and stop klamm once to take it over, then run this command again";

@@ -2,11 +2,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use klamm_core::collections::SortedMap;
-use klamm_core::security::Secret;
-use klamm_core::security::sasl::NAME_BYTES_MAX;
-use klamm_core::security::scram::{Credential, ITERATIONS, Scram};
-use klamm_core::wire::records::metadata::SecurityRecord;
+use klamm_metadata::security::Secret;
+use klamm_metadata::security::sasl::NAME_BYTES_MAX;
+use klamm_metadata::security::scram::{Credential, ITERATIONS, Scram};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::wire::records::metadata::SecurityRecord;
 
 /// Kafka's default.
 pub(super) const ITERATIONS_DEFAULT: i32 = 4096;

@@ -6,25 +6,25 @@ use super::format::load;
 use super::http::Pages;
 use super::logging::Logging;
 use super::signals::StopSignals;
-use crate::client::Connector;
-use crate::client::admin::Admin;
-use crate::clock::Clock;
-use crate::config::{Config, Loaded, secrets};
-use crate::founding::{self, Founders};
-use crate::fs::Disk;
-use crate::identity::{self, Found, NamedDisk};
-use crate::preflight::{self, Inspection};
-use crate::security::Security;
-use crate::server::node::Viewer;
-use crate::store::{CLEAN_FILE, Identity, MetaProperties, takeover};
-use crate::sys::{bulk, host};
-use crate::{Node, Sizes, Stopped, World};
 use clap::Args;
-use klamm_core::client::io::Address;
-use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::id::DirId;
-use klamm_core::protocol::Response;
-use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_net::client::Connector;
+use klamm_net::client::admin::Admin;
+use klamm_net::config::{Config, Loaded, secrets};
+use klamm_protocol::Response;
+use klamm_protocol::address::Address;
+use klamm_protocol::id::DirId;
+use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
+use klamm_server::Viewer;
+use klamm_server::bootstrap::identity::{self, Found, NamedDisk};
+use klamm_server::bootstrap::initial_voters::{self as founding, Founders};
+use klamm_server::bootstrap::preflight::{self, Inspection};
+use klamm_server::security::Security;
+use klamm_server::{Node, Sizes, Stopped, World};
+use klamm_store::{CLEAN_FILE, Identity, MetaProperties, takeover};
+use klamm_sys::clock::Clock;
+use klamm_sys::fs::Disk;
+use klamm_sys::{bulk, host};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -288,8 +288,8 @@ async fn cluster_there_is(servers: Vec<Address>, connector: &Connector) -> Optio
 fn take_guard_away() {
     #[cfg(feature = "sim")]
     if let Ok(name) = std::env::var("MUTANT") {
-        let named = klamm_core::probe::Mutation::ALL.iter().copied().find(|mutant| mutant.name() == name);
-        klamm_core::probe::activate(Some(named.expect("MUTANT names a mutant of `cargo sim mutants`")));
+        let named = klamm_protocol::probe::Mutation::ALL.iter().copied().find(|mutant| mutant.name() == name);
+        klamm_protocol::probe::activate(Some(named.expect("MUTANT names a mutant of `cargo sim mutants`")));
     }
 }
 
@@ -343,7 +343,7 @@ fn require_log_dirs(config: &Config) -> Result<(), String> {
 /// The environment of one of the `nodes` that run in this process.
 pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>, nodes: usize) -> World<Disk> {
     let mut sizes = Sizes::default();
-    sizes.store.open_files = crate::descriptors::cached_files_max() / nodes;
+    sizes.store.open_files = klamm_sys::descriptors::cached_files_max() / nodes;
     let handle = tokio::runtime::Handle::current();
     let mut seed = [0; 8];
     getrandom::fill(&mut seed).expect("the system gives random bytes");
@@ -356,7 +356,7 @@ pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>, nodes: usize) 
         // The store writes into the page cache in place: threads of its own keep that from the tasks of the connections.
         run_store: Box::new(move |store| {
             let _context = handle.enter();
-            crate::sys::blocking::spawn_thread("store".to_owned(), store)
+            klamm_sys::blocking::spawn_thread("store".to_owned(), store)
         }),
     }
 }
@@ -364,12 +364,12 @@ pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>, nodes: usize) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::given::Given;
+    use klamm_net::config::given::Given;
 
     #[test]
     fn the_default_log_directory_is_used_only_if_it_is_formatted() {
         let default = std::env::temp_dir().join(format!("klamm-default-dir-{}", std::process::id()));
-        let config = Config { log_dirs: vec![default.clone()], ..crate::config::read(Given::default()).unwrap().config };
+        let config = Config { log_dirs: vec![default.clone()], ..klamm_net::config::read(Given::default()).unwrap().config };
         for refused in [disks(&config), disks_to_serve(&config)] {
             assert!(refused.unwrap_err().contains("`log.dirs` is not set") && !default.exists());
         }

@@ -1,7 +1,7 @@
 //! The clock of the commands, and times in their output. `position` parses those in their arguments.
 
-use crate::clock::Clock;
-use klamm_core::time::Timestamp;
+use klamm_protocol::time::Timestamp;
+use klamm_sys::clock::Clock;
 
 /// September 2001. An earlier timestamp is missing, in seconds, or from a clock that was never set.
 pub(super) const PLAUSIBLE_MIN: Timestamp = Timestamp(1_000_000_000_000);

@@ -10,18 +10,18 @@ use super::confirm::{Confirm, records};
 use super::log_dirs::LogDirs;
 use super::offsets;
 use super::output::{Output, Table, ids, outln, printable};
-use crate::client::admin::{Admin, unexpected_response};
 use clap::{Args, Subcommand};
-use klamm_core::client::TopicPartition;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::config::remote::ENABLE;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::Uuid;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_core::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use klamm_core::wire::api::metadata::MetadataResponsePartition;
+use klamm_config::remote::ENABLE;
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use klamm_protocol::wire::api::metadata::MetadataResponsePartition;
+use klamm_protocol::{Request, Response};
 use serde_json::{Value, json};
 
 /// `ConfigSource` of a value that the topic itself has.
@@ -333,7 +333,7 @@ async fn configure(
     }
     let changes = configs::changes(set, unset)?;
     // The broker checks the keys that are set.
-    let is_known = |key: &str| force || klamm_core::config::topic::key(key).is_some() || REMOVED_KEYS.contains(&key);
+    let is_known = |key: &str| force || klamm_config::topic::key(key).is_some() || REMOVED_KEYS.contains(&key);
     configs::check_keys(admin, None, (TOPIC, name), &changes[set.len()..], is_known).await?;
     Target { kind: TOPIC, name, at: None }.configure(admin, &changes, confirm).await
 }

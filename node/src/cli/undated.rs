@@ -2,14 +2,14 @@
 
 use super::ask::{accept, leader};
 use super::time::PLAUSIBLE_MIN;
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::Address;
-use klamm_core::id::Offset;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::record::{Record, Records};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::id::Offset;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::{Record, Records};
+use klamm_protocol::{Request, Response};
 use std::ops::Range;
 
 const FETCH_BYTES: i32 = 8 << 20;

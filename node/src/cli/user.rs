@@ -5,18 +5,18 @@ use super::ask::{Bootstrap, accept, ask_any, run};
 use super::confirm::Confirm;
 use super::output::{Output, Table, outln, printable};
 use super::scram::{self, ITERATIONS_DEFAULT};
-use crate::client::admin::{Admin, unexpected_response};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use klamm_core::collections::SharedSort as _;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::Response;
-use klamm_core::security::Secret;
-use klamm_core::security::scram::Scram;
-use klamm_core::wire::api::alter_user_scram_credentials::{
+use klamm_metadata::security::Secret;
+use klamm_metadata::security::scram::Scram;
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::Response;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use klamm_core::wire::api::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
+use klamm_protocol::wire::api::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
 use std::io::{self, IsTerminal as _, Read as _};
 
 const PASSWORD_BYTES_MAX: usize = 4096;

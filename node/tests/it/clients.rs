@@ -2,17 +2,18 @@
 
 use super::node::{Folder, start, stop};
 use bytes::Bytes;
-use klamm::client::Client;
-use klamm::client::admin::Admin;
-use klamm::clock::Clock;
-use klamm_core::client::TopicPartition;
-use klamm_core::client::consumer::{self, Consumer, Reset};
-use klamm_core::client::io::{Address, Common};
-use klamm_core::client::producer::{self, NewRecord, Producer, Token};
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_core::wire::record::Payload;
+use klamm_client::consumer::{self, Consumer, Reset};
+use klamm_client::io::Common;
+use klamm_client::producer::{self, NewRecord, Producer, Token};
+use klamm_net::client::Client;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::address::Address;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::wire::record::Payload;
+use klamm_protocol::{Request, Response};
+use klamm_sys::clock::Clock;
 
 pub(crate) fn address(text: &str) -> Address {
     let (host, port) = text.rsplit_once(':').expect("host:port");

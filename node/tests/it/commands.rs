@@ -85,7 +85,7 @@ fn a_position_outside_the_log_is_understood_or_reported() {
     let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), &"x\n".repeat(100)).unwrap();
     run("produce t");
     run("topic trim t --before 20");
-    let an_hour_ago = (klamm::clock::Clock::new().now().wall.0 - 3_600_000).to_string();
+    let an_hour_ago = (klamm_sys::clock::Clock::new().now().wall.0 - 3_600_000).to_string();
     for (position, offset, warning) in [
         (an_hour_ago.as_str(), "20", Some("as a time in milliseconds")),
         ("-10", "90", None),
@@ -140,7 +140,7 @@ fn a_closed_pipe_ends_a_command_quietly_and_commits_nothing_unprinted() {
 fn the_brokers_log_lines_keep_their_released_target() {
     let site = Site::new("log-target", PLAIN);
     site.format().unwrap();
-    let mut node = site.spawn(site.command("serve").args(["--log-level", "klamm::driver=info"]));
+    let mut node = site.spawn(site.command("serve").args(["--log-level", "klamm_server::driver=info"]));
     node.line_after("this broker is unfenced");
 }
 

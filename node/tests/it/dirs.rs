@@ -1,13 +1,13 @@
 //! Several log directories, of which one fails: what lies in it is offline, everything else goes on.
 
 use crate::node::{Folder, ask, start_in, stop};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{LeaderEpoch, PartitionIndex};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_core::wire::api::describe_log_dirs::DescribeLogDirsRequest;
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{LeaderEpoch, PartitionIndex};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::wire::api::describe_log_dirs::DescribeLogDirsRequest;
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::{Request, Response};
 use std::path::{Path, PathBuf};
 
 const PARTITIONS: i32 = 4;
@@ -28,7 +28,7 @@ async fn codes(address: &str, name: &str) -> Vec<E> {
         ..Default::default()
     };
     let topic = ListOffsetsTopic { name: name.to_owned(), partitions: (0..PARTITIONS).map(of).collect() };
-    let request = ListOffsetsRequest { replica_id: klamm_core::id::BrokerId(-1), topics: vec![topic], ..Default::default() };
+    let request = ListOffsetsRequest { replica_id: klamm_protocol::id::BrokerId(-1), topics: vec![topic], ..Default::default() };
     let Response::ListOffsets(found) = ask(address, 4, Request::from(request)).await else { panic!("another answer") };
     found.topics[0].partitions.iter().map(|p| p.error_code).collect()
 }

@@ -1,7 +1,7 @@
 //! The real disk keeps what the `Fs` seam promises.
 
 use bytes::Bytes;
-use klamm::fs::{Disk, File, Fs, Open};
+use klamm_sys::fs::{Disk, File, Fs, Open};
 use std::io::ErrorKind;
 
 pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {

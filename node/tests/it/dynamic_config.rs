@@ -2,12 +2,12 @@
 
 use crate::node::ask;
 use crate::process::{PLAIN, Process, Site};
-use klamm::client::admin::Admin;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::Response;
-use klamm_core::wire::api::api_versions::ApiVersionsRequest;
-use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult};
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_net::client::admin::Admin;
+use klamm_protocol::Response;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
+use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult};
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -2,15 +2,15 @@
 
 use super::clients::{address, create, produce};
 use super::node::{Folder, start, stop};
-use klamm::client::Client;
-use klamm::clock::Clock;
-use klamm::http;
-use klamm::lag::{Bell, Config, Monitor, Watcher, monitor};
-use klamm_core::client::TopicPartition;
-use klamm_core::client::consumer::{self, Consumer, GroupConfig};
-use klamm_core::client::io::Common;
-use klamm_core::client::producer::Token;
-use klamm_core::id::Offset;
+use klamm::monitoring::http;
+use klamm::monitoring::lag::{Bell, Config, Monitor, Watcher, monitor};
+use klamm_client::consumer::{self, Consumer, GroupConfig};
+use klamm_client::io::Common;
+use klamm_client::producer::Token;
+use klamm_net::client::Client;
+use klamm_protocol::id::Offset;
+use klamm_protocol::topic::TopicPartition;
+use klamm_sys::clock::Clock;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -3,20 +3,20 @@
 use super::clients::{address, create, produce};
 use super::lag::http_ask;
 use super::node::{Folder, start, stop};
-use klamm::client::Client;
-use klamm::client::admin::Admin;
-use klamm::clock::Clock;
-use klamm::lag::{Config, Watcher, monitor};
-use klamm_core::client::TopicPartition;
-use klamm_core::client::consumer::{self, Consumer, GroupConfig};
-use klamm_core::client::io::Common;
-use klamm_core::client::producer::transactional::{self, Command, Event, TransactionalProducer};
-use klamm_core::client::producer::{self, NewRecord, Token};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{Offset, ProducerEpoch, ProducerId};
-use klamm_core::protocol::Response;
-use klamm_core::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
-use klamm_core::wire::record::Payload;
+use klamm::monitoring::lag::{Config, Watcher, monitor};
+use klamm_client::consumer::{self, Consumer, GroupConfig};
+use klamm_client::io::Common;
+use klamm_client::producer::transactional::{self, Command, Event, TransactionalProducer};
+use klamm_client::producer::{self, NewRecord, Token};
+use klamm_net::client::Client;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::Response;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{Offset, ProducerEpoch, ProducerId};
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
+use klamm_protocol::wire::record::Payload;
+use klamm_sys::clock::Clock;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -36,7 +36,7 @@ impl Watch {
         let (monitor, mut watchers) = monitor(config, Clock::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let http = listener.local_addr().expect("it is bound").to_string();
-        tokio::spawn(klamm::http::serve(listener, monitor));
+        tokio::spawn(klamm::monitoring::http::serve(listener, monitor));
         Self { watcher: watchers.remove(0), http }
     }
 

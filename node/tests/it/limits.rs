@@ -1,10 +1,10 @@
 //! A node sizes its limits for its memory, and `klamm check` compares a directory of Kafka with them.
 
 use crate::process::{KLAMM, Site};
-use klamm::preflight::Inspection;
-use klamm_core::config::limits::{Limit, Limits};
-use klamm_core::config::{Layers, Properties};
-use klamm_core::time::Timestamp;
+use klamm_config::limits::{Limit, Limits};
+use klamm_config::{Layers, Properties};
+use klamm_protocol::time::Timestamp;
+use klamm_server::bootstrap::preflight::Inspection;
 use std::process::Command;
 
 /// It has groups, and transactions of which four were aborted.

@@ -4,8 +4,10 @@ use crate::commands::parse;
 use crate::node::ask;
 use crate::process::{Process, Site};
 use crate::security::klamm;
-use klamm_core::id::BrokerId;
-use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::wire::api::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
 use rustix::process::Signal;
 use std::ops::RangeInclusive;
 

@@ -1,22 +1,22 @@
 //! A whole node over real sockets and a real disk: what the wire sees at its edges, start and stop.
 
 use bytes::{BufMut as _, BytesMut};
-use klamm::clock::Clock;
-use klamm::config::given::Given;
-use klamm::config::{self, Config};
-use klamm::fs::Disk;
-use klamm::identity::{self, Plan};
-use klamm::store::{CLEAN_FILE, Identity};
-use klamm::{Node, Stopped, StoreTask, World};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, CorrelationId, DirId};
-use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response, decode_response, encode_request};
-use klamm_core::wire::api::api_versions::ApiVersionsRequest;
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_core::wire::api::describe_cluster::{DescribeClusterBroker, DescribeClusterRequest};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use klamm_core::wire::api::list_offsets::ListOffsetsRequest;
-use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use klamm_net::config::given::Given;
+use klamm_net::config::{self, Config};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, CorrelationId, DirId};
+use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::wire::api::describe_cluster::{DescribeClusterBroker, DescribeClusterRequest};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_protocol::wire::api::list_offsets::ListOffsetsRequest;
+use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use klamm_protocol::{ApiKey, Request, RequestHeader, Response, decode_response, encode_request};
+use klamm_server::bootstrap::identity::{self, Plan};
+use klamm_server::{Node, Stopped, StoreTask, World};
+use klamm_store::{CLEAN_FILE, Identity};
+use klamm_sys::clock::Clock;
+use klamm_sys::fs::Disk;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -90,7 +90,7 @@ async fn launch_in(dirs: &[PathBuf], options: &[&str]) -> Result<Node, String> {
         cluster: "a-cluster".to_owned(),
         clock: Clock::new(),
         seed: 7,
-        sizes: klamm::Sizes::default(),
+        sizes: klamm_server::Sizes::default(),
         run_store: Box::new(|store: StoreTask| {
             tokio::spawn(store);
             Ok(())

@@ -2,17 +2,17 @@
 
 use crate::process::{PLAIN, Site};
 use bytes::Bytes;
-use klamm::preflight;
-use klamm_core::controller::record::Record;
-use klamm_core::id::{BrokerId, LeaderEpoch, Offset, Uuid};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::records::control::{FIRST_CHECKPOINT, QuorumOf, checkpoint};
-use klamm_core::wire::records::metadata::{
+use klamm_metadata::controller::record::Record;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, Uuid};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::records::control::{FIRST_CHECKPOINT, QuorumOf, checkpoint};
+use klamm_protocol::wire::records::metadata::{
     BeginTransactionRecord, ConfigRecord, DelegationTokenRecord, FeatureLevelRecord, PreservedRecord, RegisterBrokerRecord, TopicRecord,
     ZkMigrationStateRecord,
 };
+use klamm_server::bootstrap::preflight;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -149,7 +149,7 @@ fn kafkas_unserved_metadata_is_kept_and_its_open_transaction_is_aborted() {
     assert!(node.wait().success());
     let files = contents(&site.path("data/__cluster_metadata-0"));
     let (_, newest) = files.into_iter().rfind(|(path, _)| path.extension().is_some_and(|it| it == "checkpoint")).expect("a snapshot");
-    let image = klamm_core::controller::snapshot::decode(&newest.into()).expect("whole").image;
+    let image = klamm_metadata::controller::snapshot::decode(&newest.into()).expect("whole").image;
     assert_eq!((image.features().get("streams.version"), image.preserved().delegation_tokens(), image.topics().count()), (Some(&1), 1, 0));
     assert!(!preflight::check(&[site.path("data")]).expect("klamm's own").is_kafkas());
 }

@@ -3,8 +3,8 @@
 use crate::dynamic_config::describe;
 use crate::node::ask;
 use crate::process::{KLAMM, PLAIN, Site};
-use klamm_core::protocol::Response;
-use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
+use klamm_protocol::Response;
+use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
 use rustix::process::Signal;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;

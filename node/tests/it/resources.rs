@@ -4,20 +4,20 @@
 use crate::node::{Folder, ask, start, start_in, stop};
 use crate::process::KLAMM;
 use bytes::Bytes;
-use klamm::store::CLEAN_FILE;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{BrokerId, CorrelationId, Offset, PartitionIndex};
-use klamm_core::protocol::{Request, RequestHeader, Response, encode_request};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
-use klamm_core::wire::api::describe_log_dirs::DescribeLogDirsRequest;
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use klamm_core::wire::batch::Compression;
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{BrokerId, CorrelationId, Offset, PartitionIndex};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
+use klamm_protocol::wire::api::describe_log_dirs::DescribeLogDirsRequest;
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use klamm_protocol::wire::batch::Compression;
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::{Request, RequestHeader, Response, encode_request};
+use klamm_store::CLEAN_FILE;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -264,9 +264,9 @@ async fn a_broken_first_directory_is_offline_when_the_second_holds_the_metadata_
     assert_eq!(dir_codes(&address).await, [E::KAFKA_STORAGE_ERROR, E::NONE]);
     stop(node).await;
 
-    let disks = dirs.map(|dir| (dir.clone(), klamm::fs::Disk::as_is(dir)));
-    let found = klamm::identity::read_with(&disks, klamm_core::id::DirId(1)).await;
-    assert!(matches!(found, Ok(klamm::identity::Found::Formatted(_))), "{found:?}");
+    let disks = dirs.map(|dir| (dir.clone(), klamm_sys::fs::Disk::as_is(dir)));
+    let found = klamm_server::bootstrap::identity::read_with(&disks, klamm_protocol::id::DirId(1)).await;
+    assert!(matches!(found, Ok(klamm_server::bootstrap::identity::Found::Formatted(_))), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

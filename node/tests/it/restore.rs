@@ -1,12 +1,12 @@
 //! `klamm restore` between single-node clusters that share a folder as their bucket.
 
 use crate::process::{KLAMM, PLAIN, Process, Site};
-use klamm::client::admin::Admin;
-use klamm::clock::Clock;
-use klamm::remote::Bucket;
-use klamm::remote::restore::{self, Options};
-use klamm_core::client::io::Address;
-use klamm_core::remote::{Inspection, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply};
+use klamm_log::remote::{Inspection, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply};
+use klamm_net::client::admin::Admin;
+use klamm_protocol::address::Address;
+use klamm_server::remote::Bucket;
+use klamm_server::remote::restore::{self, Options};
+use klamm_sys::clock::Clock;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -56,7 +56,7 @@ impl Node {
 }
 
 fn days_ago(days: i64) -> i64 {
-    klamm::clock::Clock::new().now().wall.0 - days * 86_400_000
+    klamm_sys::clock::Clock::new().now().wall.0 - days * 86_400_000
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_time_never_passes_over_records_whose_age_is_unknown() {
     assert_eq!(node.partition("mixed")["start"], 0);
 
     node.ok("topic trim t --before 100");
-    crate::tiered::block_on(crate::resources::produce(&node.address, 1, klamm_core::time::Timestamp::NONE, 1));
+    crate::tiered::block_on(crate::resources::produce(&node.address, 1, klamm_protocol::time::Timestamp::NONE, 1));
     node.assert_fails("topic trim t --before -7d", "", "the record at offset 100");
 
     node.ok("topic create dated -c retention.ms=-1");

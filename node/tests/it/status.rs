@@ -3,8 +3,8 @@
 use super::clients::{address, create, produce};
 use super::lag::http_ask;
 use super::node::{Folder, start, stop};
-use klamm::http;
-use klamm::status::Status;
+use klamm::monitoring::http;
+use klamm::monitoring::status::Status;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;

@@ -2,10 +2,10 @@
 
 use super::disk::{TempDir, block_on};
 use bytes::Bytes;
-use klamm::fs::{Disk, DiskFile, Entry, Fs, Open, Space};
-use klamm::store::{Identity, MetaProperties, Opened, Options, contract, format, open};
-use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_core::store::op::{StoreOp, Stored};
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_store::{Identity, MetaProperties, Opened, Options, contract, format, open};
+use klamm_sys::fs::{Disk, DiskFile, Entry, Fs, Open, Space};
 use std::io;
 
 fn owner() -> Identity {

@@ -2,10 +2,10 @@
 
 use super::lag_transactions::Watch;
 use crate::process::{KLAMM, PLAIN, Site};
-use klamm::client::admin::Admin;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::Response;
-use klamm_core::wire::api::streams_group_heartbeat::{
+use klamm_net::client::admin::Admin;
+use klamm_protocol::Response;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::streams_group_heartbeat::{
     KeyValue, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, Subtopology, TopicInfo, Topology,
 };
 use serde_json::Value;

@@ -4,9 +4,9 @@ use crate::model::Model;
 use crate::model::apis::{rule, throttle_time};
 use crate::model::rule::{Call, Rejection, Verdict};
 use bytes::Bytes;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::CorrelationId;
-use klamm_core::protocol::{Request, RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::CorrelationId;
+use klamm_protocol::{Request, RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
 use std::collections::BTreeSet;
 
 #[derive(Clone)]

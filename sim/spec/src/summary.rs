@@ -2,8 +2,8 @@
 
 use crate::client::Failure;
 use crate::sequence::Report;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::ApiKey;
+use klamm_protocol::ApiKey;
+use klamm_protocol::error::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! The interface to the driver, which owns the connections and the clock.
 
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::{Instant, Now};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::{Request, Response};
 use std::pin::Pin;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@
 //! what is tested.
 //!
 //! ```
-//! use klamm_sim::app::{Process, World, seeds};
+//! use crate::app::{Process, World, seeds};
 //! use std::cell::RefCell;
 //! use std::rc::Rc;
 //!
@@ -54,7 +54,7 @@ use crate::workload::{Book, topics_made};
 use crate::world::actor::BoxedActor;
 use crate::world::actor::ClientId;
 use crate::world::process::{Main, Supervisor};
-use klamm_core::collections::SharedSort as _;
+use klamm_protocol::collections::SharedSort as _;
 use std::cell::Cell;
 use std::future::Future;
 use std::ops::Range;

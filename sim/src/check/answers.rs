@@ -2,9 +2,9 @@
 
 use super::Oracle;
 use crate::model::reference::{Answerer, Moment, Question};
-use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
-use klamm_core::partition::PartitionId;
-use klamm_core::protocol::{Request, Response};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
+use klamm_protocol::{Request, Response};
 
 impl Oracle {
     /// A client sends a request.

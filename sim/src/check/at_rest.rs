@@ -3,8 +3,8 @@
 use crate::plan::current::Plan;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
-use klamm_core::collections::SortedSet;
-use klamm_core::id::ConnId;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::ConnId;
 
 /// What a node holds at one moment.
 #[derive(Debug, Default)]

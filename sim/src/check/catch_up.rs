@@ -5,10 +5,10 @@
 use super::Oracle;
 use super::corruption::names_log;
 use klamm_core::broker::View;
-use klamm_core::id::{LeaderEpoch, Offset};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::Partition;
-use klamm_core::wire::batch::{Batch, BatchHeader};
+use klamm_log::partition::Partition;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::wire::batch::{Batch, BatchHeader};
 
 /// What other replicas owe one log, since it was created or restarted empty.
 #[derive(Clone, Debug, Default)]

@@ -1,13 +1,13 @@
 //! What a broker may tell the controller of itself. The controller has to believe it, and the harm of a wrong word comes only with further faults.
 
-use crate::show;
 use klamm_core::broker::View;
-use klamm_core::controller::directory;
-use klamm_core::controller::image::Partition as Decided;
-use klamm_core::id::BrokerId;
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::PartitionId;
-use klamm_core::wire::api::assign_replicas_to_dirs::AssignReplicasToDirsRequest;
+use klamm_explore::show;
+use klamm_metadata::controller::directory;
+use klamm_metadata::controller::image::Partition as Decided;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::wire::api::assign_replicas_to_dirs::AssignReplicasToDirsRequest;
 
 /// A broker registers as one that has lost nothing since the registration `presented`. In page-cache mode no process can say so of one that has
 /// `died`, nor of any before that (KIP-966).

@@ -1,13 +1,14 @@
 //! What a node may tell whoever fetches: which replica is nearer (KIP-392), and up to where a follower knows records to be committed.
 
-use crate::show;
 use klamm_core::broker::View;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{Offset, Uuid};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::{Partition, PartitionId};
-use klamm_core::wire::Chunk;
-use klamm_core::wire::api::fetch::{FetchResponse, PartitionData};
+use klamm_explore::show;
+use klamm_log::partition::Partition;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, Uuid};
+use klamm_protocol::wire::Chunk;
+use klamm_protocol::wire::api::fetch::{FetchResponse, PartitionData};
 
 /// Judges each partition of an answer that was decided just now. What waited for the store was decided earlier, when all may have been different.
 pub(super) fn fetched<'a>(view: View<'a>, response: &'a FetchResponse) -> impl Iterator<Item = Verdict> + use<'a> {
@@ -64,10 +65,10 @@ fn judge(view: View<'_>, partition: &Partition, answer: &PartitionData) -> Verdi
 mod tests {
     use super::super::tests::{broker, following, leading, says};
     use super::*;
-    use klamm_core::id::BrokerId;
-    use klamm_core::partition::isr::Isr;
-    use klamm_core::partition::leader::Commit;
-    use klamm_core::time::Instant;
+    use klamm_log::partition::isr::Isr;
+    use klamm_log::partition::leader::Commit;
+    use klamm_protocol::id::BrokerId;
+    use klamm_protocol::time::Instant;
 
     fn tells(partition: &Partition, high: i64, nearer: i32) -> Verdict {
         let answer = PartitionData { high_watermark: Offset(high), preferred_read_replica: BrokerId(nearer), ..Default::default() };

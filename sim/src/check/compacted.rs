@@ -6,22 +6,24 @@ use super::Oracle;
 use super::replica::{Content, Held, Replica};
 use super::truth::Truth;
 use crate::model::reference::records_of;
-use crate::show;
 use crate::world::disk::Disk;
 use bytes::Bytes;
+use klamm_coordinator::groups::Rebuilt;
 use klamm_core::broker::View;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::coordinator::Rebuilt;
-use klamm_core::id::{BrokerId, LogId, Offset, PartitionIndex, ProducerId, Ticket};
-use klamm_core::invariant::Verdict;
-use klamm_core::log::Log;
-use klamm_core::log::clean::Terms;
-use klamm_core::log::producers::Producers;
-use klamm_core::partition::{OFFSETS_TOPIC, Partition, PartitionId};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::record::Record;
-use klamm_core::wire::records::marker::Marker;
+use klamm_explore::show;
+use klamm_log::log::Log;
+use klamm_log::log::clean::Terms;
+use klamm_log::log::producers::Producers;
+use klamm_log::partition::Partition;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LogId, Offset, PartitionIndex, ProducerId, Ticket};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::Record;
+use klamm_protocol::wire::records::marker::Marker;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -268,7 +270,7 @@ impl Oracle {
     }
 
     /// Compares the files of the node's compacted logs with what each was given; `only` one of them, if it is named.
-    pub fn compare_files(&mut self, node: u32, view: View<'_>, disks: &[Disk], only: Option<LogId>) {
+    pub(crate) fn compare_files(&mut self, node: u32, view: View<'_>, disks: &[Disk], only: Option<LogId>) {
         let is_meant = |partition: &&Partition| partition.config.cleanup.compact && only.is_none_or(|log| partition.log == log);
         for partition in view.partitions().filter(is_meant) {
             let disk = &disks[usize::from(partition.dir.0)];
@@ -363,11 +365,11 @@ mod tests {
     use super::super::replica::Kind;
     use super::super::tests::{T, compacting, following, keyed, says};
     use super::*;
-    use klamm_core::id::LeaderEpoch;
-    use klamm_core::time::Timestamp;
-    use klamm_core::wire::batch::Compression;
-    use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-    use klamm_core::wire::records::coordinator::{CoordinatorRecord, OffsetCommitValue};
+    use klamm_protocol::id::LeaderEpoch;
+    use klamm_protocol::time::Timestamp;
+    use klamm_protocol::wire::batch::Compression;
+    use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+    use klamm_protocol::wire::records::coordinator::{CoordinatorRecord, OffsetCommitValue};
 
     fn without(whole: &Replica, gone: i64) -> Content {
         whole.content.iter().filter(|(base, _)| base.0 != gone).map(|(base, held)| (*base, held.clone())).collect()

@@ -2,13 +2,13 @@
 
 use super::{IMAGES_COMPARED_UP_TO, Oracle};
 use crate::world::trace::Trace;
+use klamm_config::{Layers, Properties, TopicConfig};
 use klamm_core::broker::View;
-use klamm_core::collections::SortedMap;
-use klamm_core::config::{Layers, Properties, TopicConfig};
-use klamm_core::controller::image::Resource;
-use klamm_core::id::Uuid;
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::Partition;
+use klamm_log::partition::Partition;
+use klamm_metadata::controller::image::Resource;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::Uuid;
 use std::hash::{Hash, Hasher as _};
 
 /// What one node's configs were last compared with. Deriving a config is expensive, so each is kept with the hash of its sources.

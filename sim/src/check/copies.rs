@@ -4,12 +4,12 @@ use super::Oracle;
 use crate::world::disk::Disk;
 use bytes::Bytes;
 use klamm_core::broker::View;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{DirId, Offset, Ticket};
-use klamm_core::invariant::Verdict;
-use klamm_core::log::aborted::Aborted;
-use klamm_core::log::producers::Producers;
-use klamm_core::wire::batch::Batch;
+use klamm_log::log::aborted::Aborted;
+use klamm_log::log::producers::Producers;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{DirId, Offset, Ticket};
+use klamm_protocol::wire::batch::Batch;
 use std::ops::Range;
 
 /// A copy whose last producer snapshot is being saved. Neither log changes until then.

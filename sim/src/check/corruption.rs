@@ -1,15 +1,15 @@
 //! A node reports corruption only where some was injected. A false report costs a replica, and its repair would hide the bug.
 
 use super::{ELECTION_FILE, Oracle};
-use klamm::store::MetaProperties;
+use klamm_config::quorum::METADATA_FOLDER;
 use klamm_core::broker::View;
-use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::controller::directory;
-use klamm_core::id::{Offset, Uuid};
-use klamm_core::log::checkpoint::RECOVERY_FLOOR_FILE;
-use klamm_core::log::replaced;
-use klamm_core::partition::PartitionId;
-use klamm_core::store::op::StoreOp;
+use klamm_log::log::checkpoint::RECOVERY_FLOOR_FILE;
+use klamm_log::log::replaced;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::directory;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, Uuid};
+use klamm_store::MetaProperties;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -133,7 +133,7 @@ impl Oracle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::config::Durability;
+    use klamm_config::Durability;
 
     #[test]
     fn injected_corruption_explains_only_its_own_replica_and_offsets() {

@@ -2,13 +2,13 @@
 
 use crate::world::disk::Disk;
 use bytes::Buf;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::id::Offset;
-use klamm_core::invariant::Verdict;
-use klamm_core::log::Recovered;
-use klamm_core::log::producers::{Producers, Remembered};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, BatchHeader};
+use klamm_log::log::Recovered;
+use klamm_log::log::producers::{Producers, Remembered};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{Batch, BatchHeader};
 
 const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
@@ -156,9 +156,9 @@ fn stray(path: &str, kind: &str, entries: &[Entry], explained: &SortedSet<Entry>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::id::{LeaderEpoch, ProducerEpoch, ProducerId, Sequence};
-    use klamm_core::wire::batch::Compression;
-    use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
+    use klamm_protocol::id::{LeaderEpoch, ProducerEpoch, ProducerId, Sequence};
+    use klamm_protocol::wire::batch::Compression;
+    use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 
     fn header(offset: i64, producer: i64, sequence: i32) -> BatchHeader {
         let mut builder = BatchBuilder::new(Compression::None, None);

@@ -5,10 +5,10 @@ use super::Oracle;
 use super::replica::Replica;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
-use klamm_core::id::{DirId, Offset, Ticket};
-use klamm_core::invariant::Verdict;
-use klamm_core::log::epochs::Epochs;
-use klamm_core::partition::PartitionId;
+use klamm_log::log::epochs::Epochs;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{DirId, Offset, Ticket};
 
 /// A producer snapshot on its way to the disk.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl Snapshot {
 
 impl Oracle {
     /// A node's store has done something: if it has saved a snapshot, the file of the epochs is looked at.
-    pub fn see_epochs(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
+    pub(crate) fn see_epochs(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
         let seen = self.seen(node);
         let Some(Snapshot { partition, dir, folder, at }) = seen.snapshots.remove(&ticket).filter(|_| is_ok) else { return };
         // Without the file, recovery reads everything.

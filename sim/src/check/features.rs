@@ -3,16 +3,17 @@
 //! It goes by what the nodes did, not by what the plan intended.
 
 use klamm_core::broker::{Effect, View};
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::controller::Image;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{PartitionIndex, Uuid};
-use klamm_core::partition::{Partition, PartitionId};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::store::op::StoreOp;
-use klamm_core::wire::api::fetch::FetchResponse;
-use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::records::marker::Marker;
+use klamm_log::partition::Partition;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::wire::api::fetch::FetchResponse;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::records::marker::Marker;
+use klamm_protocol::{Request, Response};
 
 macro_rules! features {
     ($($variant:ident = $name:literal,)*) => {

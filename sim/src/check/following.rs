@@ -6,8 +6,8 @@ use super::rules::{Rules, Run};
 use crate::plan::current::Plan;
 use crate::workload::operation::Operations;
 use crate::world::health::Health;
-use klamm_core::config::Durability;
-use klamm_core::id::Offset;
+use klamm_config::Durability;
+use klamm_protocol::id::Offset;
 use std::time::Duration;
 
 impl Oracle {

@@ -3,12 +3,12 @@
 use super::Oracle;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::id::{DirId, Offset, Ticket};
-use klamm_core::invariant::Verdict;
-use klamm_core::log::Log;
-use klamm_core::log::aborted::{ENTRY_BYTES, index_path};
-use klamm_core::wire::api::fetch::FetchRequest;
+use klamm_log::log::Log;
+use klamm_log::log::aborted::{ENTRY_BYTES, index_path};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::{DirId, Offset, Ticket};
+use klamm_protocol::wire::api::fetch::FetchRequest;
 
 /// Where an entry of a transaction index has the offset of its marker.
 const MARKER_AT: usize = 18;

@@ -3,11 +3,12 @@
 //! Nothing is committed in that state, so its log is complete apart from the corrupt batches. It is the best copy if the others start uncleanly.
 
 use super::{Oracle, min_isr};
-use crate::show;
-use klamm_core::controller::{Image, directory};
-use klamm_core::id::BrokerId;
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::{Loss, Partition, PartitionId, Role};
+use klamm_explore::show;
+use klamm_log::partition::{Loss, Partition, Role};
+use klamm_metadata::controller::{Image, directory};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::id::PartitionId;
 
 /// Apache Kafka's nodes do not announce this, and keep only the last leader in the last known ELR.
 const LOG_END_REPORTS: &str = "klamm.log.end.reports";

@@ -3,11 +3,13 @@
 use super::Oracle;
 use crate::model::reference::records_of;
 use klamm_core::broker::View;
-use klamm_core::id::{LeaderEpoch, Offset, ProducerEpoch};
-use klamm_core::partition::{Partition, PartitionId, TRANSACTIONS_TOPIC};
-use klamm_core::wire::api::write_txn_markers::WriteTxnMarkersRequest;
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::records::transaction;
+use klamm_log::partition::Partition;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, Offset, ProducerEpoch};
+use klamm_protocol::topic::name::TRANSACTIONS_TOPIC;
+use klamm_protocol::wire::api::write_txn_markers::WriteTxnMarkersRequest;
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::records::transaction;
 
 /// `PrepareCommit` and `PrepareAbort` in the transaction log.
 const PREPARE_STATES: [i8; 2] = [2, 3];

@@ -4,11 +4,11 @@
 //! commits in between (KIP-966). The leader cannot rule that out, so it is wrong even if no such change is on its way.
 
 use super::Oracle;
-use crate::show;
 use klamm_core::broker::View;
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::Partition;
-use klamm_core::partition::isr::Isr;
+use klamm_explore::show;
+use klamm_log::partition::Partition;
+use klamm_log::partition::isr::Isr;
+use klamm_metadata::invariant::Verdict;
 
 impl Oracle {
     pub(super) fn see_min_isr(&mut self, node: u32, view: View<'_>, partition: &Partition, isr: &Isr, has_committed: bool) -> Verdict {

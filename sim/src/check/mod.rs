@@ -1,5 +1,5 @@
 //! Watches the nodes of both tiers from within: what they give to their stores, what they answer, and what they show after every event. The rules are
-//! those of `klamm_core::invariant`; here is what they need to know of the past and of the other nodes.
+//! those of `klamm_metadata::invariant`; here is what they need to know of the past and of the other nodes.
 
 mod access;
 mod answers;
@@ -43,24 +43,26 @@ mod truth;
 use crate::model::by_offset::ByOffset;
 use crate::model::reference::{Moment, Reference};
 use crate::plan::transactions::SHARE_STATE;
-use crate::show;
 use crate::world::disk::Disk;
+use klamm_config::Durability;
 use klamm_core::broker::io::Halt;
 use klamm_core::broker::{Effect, Input, View};
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::config::Durability;
-use klamm_core::controller::image::Partition as Decided;
-use klamm_core::controller::image::{Resource, ResourceKind};
-use klamm_core::controller::{Image, directory};
-use klamm_core::id::{BrokerId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
-use klamm_core::invariant::{self, Given, Rising, Verdict};
-use klamm_core::partition::isr::Isr;
-use klamm_core::partition::leader::Leader;
-use klamm_core::partition::{Owner, Partition, PartitionId, TRANSACTIONS_TOPIC};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::quorum::{Election, Replica as Voter};
-use klamm_core::store::op::StoreOp;
-use klamm_core::wire::api::fetch::PartitionData;
+use klamm_explore::show;
+use klamm_log::partition::isr::Isr;
+use klamm_log::partition::leader::Leader;
+use klamm_log::partition::{Owner, Partition};
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::image::Partition as Decided;
+use klamm_metadata::controller::image::{Resource, ResourceKind};
+use klamm_metadata::controller::{Image, directory};
+use klamm_metadata::invariant::{self, Given, Rising, Verdict};
+use klamm_metadata::quorum::{Election, Replica as Voter};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
+use klamm_protocol::topic::name::TRANSACTIONS_TOPIC;
+use klamm_protocol::wire::api::fetch::PartitionData;
+use klamm_protocol::{Request, Response};
 pub(crate) use old_disks::CopiedReplicas;
 use replica::{Kind, Replica, Voters};
 pub use settled::Progress;
@@ -178,7 +180,7 @@ pub struct Oracle {
     destroyed: BTreeSet<PartitionId>,
     access: access::Access,
     /// The plan's properties of a broker. A node may run with a wrong file, and must not delete by it.
-    correct_file: Option<klamm_core::config::Properties>,
+    correct_file: Option<klamm_config::Properties>,
     stores: store::Stores,
     coordinators: Option<Box<coordinators::Coordinators>>,
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
@@ -255,7 +257,7 @@ impl Oracle {
     }
 
     /// A process dies that shows this.
-    pub fn dies(&mut self, node: u32, view: View<'_>) {
+    pub(crate) fn dies(&mut self, node: u32, view: View<'_>) {
         self.on_crash(node, view.broker_epoch());
     }
 
@@ -268,7 +270,7 @@ impl Oracle {
     }
 
     /// A machine has lost its power, and with it what page-cache durability does not keep.
-    pub fn without_power(&mut self, node: u32) {
+    pub(crate) fn without_power(&mut self, node: u32) {
         if self.durability == Durability::Fsync {
             return;
         }

@@ -3,9 +3,9 @@
 use super::replica::Replica;
 use super::{Oracle, Seen};
 use klamm_core::broker::View;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{BrokerId, Offset};
-use klamm_core::partition::PartitionId;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, Offset};
 
 /// A node's replicas at the moment of a copy.
 #[derive(Clone, Debug, Default)]

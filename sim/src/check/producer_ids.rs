@@ -1,9 +1,9 @@
 //! A producer id is assigned once: to one idempotent producer, or to one transactional id. Each new instance of that gets an epoch of its own.
 
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{ConnId, CorrelationId, ProducerId};
-use klamm_core::invariant::{Given, Verdict};
-use klamm_core::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use klamm_metadata::invariant::{Given, Verdict};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{ConnId, CorrelationId, ProducerId};
+use klamm_protocol::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 
 /// A node, a connection to it, and a request on that.
 pub(super) type Call = (u32, ConnId, CorrelationId);

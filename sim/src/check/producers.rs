@@ -2,14 +2,14 @@
 
 use super::Oracle;
 use klamm_core::broker::View;
-use klamm_core::collections::SortedMap;
-use klamm_core::invariant::Verdict;
-use klamm_core::log::Log;
-use klamm_core::log::producers::Producer;
-use klamm_core::partition::{Owner, Partition};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::fetch_snapshot::FetchSnapshotResponse;
-use klamm_core::wire::batch::BatchHeader;
+use klamm_log::log::Log;
+use klamm_log::log::producers::Producer;
+use klamm_log::partition::{Owner, Partition};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::fetch_snapshot::FetchSnapshotResponse;
+use klamm_protocol::wire::batch::BatchHeader;
 
 /// Half of `producer.id.expiration.ms`, which leaves room for any difference between the nodes' clocks.
 const RECENT_MS: i64 = 12 * 3_600_000;

@@ -2,13 +2,13 @@
 
 use super::replica::{Replica, Voters};
 use super::{Oracle, Seen};
-use crate::show;
 use klamm_core::broker::View;
-use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
-use klamm_core::invariant::{self, Verdict};
-use klamm_core::partition::Partition;
-use klamm_core::partition::leader::Leader;
-use klamm_core::quorum::Replica as Voter;
+use klamm_explore::show;
+use klamm_log::partition::Partition;
+use klamm_log::partition::leader::Leader;
+use klamm_metadata::invariant::{self, Verdict};
+use klamm_metadata::quorum::Replica as Voter;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use std::collections::BTreeSet;
 
 impl Oracle {
@@ -25,7 +25,7 @@ impl Oracle {
 
     /// Whether the log of the metadata says who votes, as far as it is committed.
     #[must_use]
-    pub fn names_voters(&self) -> bool {
+    pub(crate) fn names_voters(&self) -> bool {
         self.truths.get(&View::METADATA).is_some_and(|truth| !truth.voters.is_empty())
     }
 
@@ -93,13 +93,13 @@ impl Oracle {
     /// A node takes those for the voters that its log names.
     pub(super) fn see_voters(&self, node: u32, view: View<'_>) -> Verdict {
         let (Some(known), Some(replica)) = (view.quorum_voters(), self.metadata_of(node)) else { return Ok(()) };
-        let is_named = |voter: &klamm_core::quorum::Voter| voter.directory != klamm_core::id::Uuid::ZERO;
+        let is_named = |voter: &klamm_metadata::quorum::Voter| voter.directory != klamm_protocol::id::Uuid::ZERO;
         let named = self.named_below(replica, Offset(i64::MAX));
         // Whoever was not told of the first voters learns of them by a change only; and fixed voters are in no log.
         if (known.is_empty() && named.is_none()) || !known.iter().all(is_named) {
             return Ok(());
         }
-        let known: BTreeSet<Voter> = known.iter().map(klamm_core::quorum::Voter::replica).collect();
+        let known: BTreeSet<Voter> = known.iter().map(klamm_metadata::quorum::Voter::replica).collect();
         let voters = named.unwrap_or(&self.first_voters);
         if known == *voters {
             Ok(())
@@ -126,7 +126,7 @@ impl Oracle {
     /// Whether a node votes, and the quorum goes on without its disk and loses nothing: of those who vote by what is committed, and of those who may
     /// come to by what some log holds, nobody has lost a disk yet, and a majority keeps theirs.
     #[must_use]
-    pub fn can_spare_voter(&self, node: u32) -> bool {
+    pub(crate) fn can_spare_voter(&self, node: u32) -> bool {
         let truth = self.truths.get(&View::METADATA);
         let high = truth.map_or(Offset::ZERO, |truth| truth.high);
         let committed = truth.and_then(|truth| truth.voters.last_key_value()).map_or(&self.first_voters, |(_, voters)| voters);

@@ -1,7 +1,7 @@
 //! Byte rate quotas: each throttle time must follow from the bytes of all connections that share the allowance on that node.
 
-use klamm_core::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, USER};
-use klamm_core::wire::records::security::ClientQuotaRecord;
+use klamm_metadata::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, USER};
+use klamm_protocol::wire::records::security::ClientQuotaRecord;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 

@@ -3,11 +3,11 @@
 use super::Oracle;
 use super::bucket::published_offsets;
 use crate::world::bucket::Objects;
-use klamm_core::id::{Offset, PartitionIndex};
-use klamm_core::remote::layout::PartitionDir;
-use klamm_core::remote::{Catalog, LoadStep, Manifest, Rebuilder};
-use klamm_core::wire::batch::BatchHeader;
-use klamm_core::wire::records::marker::Marker;
+use klamm_log::remote::layout::PartitionDir;
+use klamm_log::remote::{Catalog, LoadStep, Manifest, Rebuilder};
+use klamm_protocol::id::{Offset, PartitionIndex};
+use klamm_protocol::wire::batch::BatchHeader;
+use klamm_protocol::wire::records::marker::Marker;
 use std::ops::Range;
 
 /// One restored partition.

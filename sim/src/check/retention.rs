@@ -6,16 +6,16 @@ use super::compacted::Keys;
 use super::replica::Replica;
 use crate::model::reference::records_of;
 use crate::plan::transactions::SHARE_STATE;
+use klamm_config::TopicConfig;
 use klamm_core::broker::View;
-use klamm_core::collections::SortedMap;
-use klamm_core::config::TopicConfig;
-use klamm_core::id::Offset;
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::Partition;
-use klamm_core::partition::leader::Leader;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
-use klamm_core::wire::batch::Batch;
+use klamm_log::partition::Partition;
+use klamm_log::partition::leader::Leader;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
+use klamm_protocol::wire::batch::Batch;
 use std::ops::Range;
 
 /// In a DeleteRecords request.

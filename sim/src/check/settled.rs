@@ -3,14 +3,14 @@
 use super::replica::Replica;
 use super::truth::Truth;
 use super::{Oracle, Seen, is_at_hand};
-use crate::show;
+use klamm_config::quorum::METADATA_FOLDER;
 use klamm_core::broker::View;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::controller::Controller;
-use klamm_core::controller::image::{Partition as Decided, Topic};
-use klamm_core::id::{BrokerId, Offset, PartitionIndex};
-use klamm_core::partition::PartitionId;
+use klamm_explore::show;
+use klamm_metadata::controller::Controller;
+use klamm_metadata::controller::image::{Partition as Decided, Topic};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
 use std::collections::BTreeMap;
 use std::hash::{Hash as _, Hasher as _};
 
@@ -81,7 +81,7 @@ impl Oracle {
 
     /// Whether another node than this one has lost something, and the controller does not know yet.
     #[must_use]
-    pub fn is_loss_untold(&self, node: u32) -> bool {
+    pub(crate) fn is_loss_untold(&self, node: u32) -> bool {
         let has_lost = |id, seen: &Seen| (seen.has_lost || !seen.lost.is_empty()) && self.is_yet_to_tell(id, seen);
         self.nodes.iter().any(|(id, seen)| *id != node && has_lost(BrokerId(*id as i32), seen))
     }
@@ -89,7 +89,7 @@ impl Oracle {
     /// Partitions that nobody may lead until an operator says who: whoever was in sync or eligible may have lost something, and the last leader has
     /// another disk. With the names of their topics.
     #[must_use]
-    pub fn stranded(&self) -> BTreeMap<PartitionId, String> {
+    pub(crate) fn stranded(&self) -> BTreeMap<PartitionId, String> {
         let has_lost =
             |id, member: &BrokerId| self.nodes.get(&(member.0 as u32)).is_some_and(|seen| seen.has_lost || seen.lost.contains(&id));
         let is_stranded = |id: PartitionId, p: &Decided| {
@@ -126,7 +126,7 @@ impl Oracle {
 
     /// Partitions that a broker holds while another one is in sync.
     #[must_use]
-    pub fn held_with_others(&self, broker: BrokerId) -> Vec<PartitionId> {
+    pub(crate) fn held_with_others(&self, broker: BrokerId) -> Vec<PartitionId> {
         let is_meant = |p: &Decided| p.replicas.contains(&broker) && p.isr.iter().any(|member| *member != broker);
         let of = |topic: &Topic| -> Vec<PartitionId> {
             let meant = topic.partitions.iter().filter(|(_, decided)| is_meant(decided));
@@ -143,7 +143,7 @@ impl Oracle {
 
     /// What is not yet as it must be in the end: everybody is in, in sync, and holds the same.
     #[must_use]
-    pub fn unsettled(&self, brokers: &[u32]) -> Vec<String> {
+    pub(crate) fn unsettled(&self, brokers: &[u32]) -> Vec<String> {
         let mut found = self.incomplete(brokers);
         // What replicas hold is compared when all are there: that takes long, and is asked often.
         if !found.is_empty() {
@@ -161,7 +161,7 @@ impl Oracle {
 
     /// Partitions that another replica leads than the preferred one.
     #[must_use]
-    pub fn unbalanced(&self) -> Vec<String> {
+    pub(crate) fn unbalanced(&self) -> Vec<String> {
         let mut found = Vec::new();
         for topic in self.newest.1.topics() {
             let others = topic.partitions.iter().filter(|(_, decided)| decided.leader.as_ref() != decided.replicas.first());
@@ -259,7 +259,7 @@ impl Oracle {
             }
             controller.commit(header.next_offset())?;
             if header.next_offset() == self.newest.0 {
-                let hash = |image: &klamm_core::controller::Image| {
+                let hash = |image: &klamm_metadata::controller::Image| {
                     let mut hasher = crate::world::trace::Trace::default();
                     image.hash(&mut hasher);
                     hasher.finish()

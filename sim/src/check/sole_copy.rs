@@ -2,10 +2,10 @@
 
 use super::Oracle;
 use klamm_core::broker::View;
-use klamm_core::id::Offset;
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::Partition;
-use klamm_core::store::op::StoreOp;
+use klamm_log::partition::Partition;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::id::Offset;
 
 impl Oracle {
     pub(super) fn see_synced(&mut self, node: u32, partition: &Partition) {

@@ -4,9 +4,10 @@
 use super::Oracle;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{DirId, Ticket, Uuid};
-use klamm_core::partition::{Partition, PartitionId};
+use klamm_log::partition::Partition;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{DirId, Ticket, Uuid};
 
 const FILE: &str = "void-logs";
 
@@ -78,7 +79,7 @@ impl Oracle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::id::PartitionIndex;
+    use klamm_protocol::id::PartitionIndex;
 
     fn id(number: u128) -> Uuid {
         Uuid(number.to_be_bytes())

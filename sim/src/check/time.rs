@@ -2,14 +2,16 @@
 
 use super::Oracle;
 use crate::plan::current::Plan;
-use klamm_core::broker::{CLOCK_TOLERANCE_MS, View};
-use klamm_core::collections::SortedMap;
-use klamm_core::config::TopicConfig;
-use klamm_core::id::{LeaderEpoch, Offset};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::{Partition, PartitionId};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::Batch;
+use klamm_config::TopicConfig;
+use klamm_core::broker::View;
+use klamm_log::partition::Partition;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::time::CLOCK_TOLERANCE_MS;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::Batch;
 
 const DAY_MS: i64 = 86_400_000;
 /// For rounding, and for a lead of the cluster's time that a node ignores.

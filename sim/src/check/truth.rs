@@ -2,9 +2,9 @@
 
 use super::compacted::Keys;
 use super::replica::{Content, Held, Replica, Voters};
-use crate::show;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::Offset;
+use klamm_explore::show;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::Offset;
 
 /// The committed part of one partition.
 #[derive(Clone, Debug, Default)]

@@ -2,7 +2,7 @@
 
 use super::seeds;
 use crate::run::conformance::{LIMIT, simulate};
-use klamm_core::probe::Mutation;
+use klamm_protocol::probe::Mutation;
 use klamm_spec::{Sequence, Summary};
 use std::ops::Range;
 use std::process::ExitCode;

@@ -3,16 +3,16 @@
 
 use super::How;
 use super::sweep::run_through;
-use klamm_core::collections::{SharedSort as _, SortedMap};
+use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Where probes are.
-const PRODUCT: &[&str] = &["core/src", "node/src"];
+const PRODUCT: &[&str] = &["core", "node"];
 /// Where tests are that may vouch for one.
-const TESTS: &[&str] = &["core/src", "core/tests", "node/src", "node/tests", "sim/tests"];
+const TESTS: &[&str] = &["core", "node", "sim/tests"];
 
 /// The names that a macro is called with, each with the first file that does so.
 type Named = SortedMap<String, PathBuf>;

@@ -2,7 +2,7 @@
 
 use super::seeds;
 use crate::run::damage::Trial;
-use klamm_core::probe::Mutation;
+use klamm_protocol::probe::Mutation;
 use std::ops::Range;
 use std::process::ExitCode;
 

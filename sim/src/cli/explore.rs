@@ -1,12 +1,12 @@
 //! All ways through a small world.
 
 use super::{mutant, switch};
-use crate::model::explore::{self, Count, End, Limits, Model};
-use crate::model::partition::{self, PartitionModel};
-use crate::model::quorum::{self, QuorumModel};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use klamm_core::probe::Mutation;
+use klamm_explore::explore::{self, Count, End, Limits, Model};
+use klamm_explore::partition::{self, PartitionModel};
+use klamm_explore::quorum::{self, QuorumModel};
+use klamm_protocol::probe::Mutation;
 use std::process::ExitCode;
 use std::time::Instant;
 

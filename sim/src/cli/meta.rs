@@ -3,7 +3,7 @@
 use super::{Job, Tier, failed};
 use crate::plan::current::Plan;
 use indicatif::{ProgressBar, ProgressDrawTarget};
-use klamm_jepsen::history::{History, Mop, Polled, Record};
+use klamm_checker::history::{History, Mop, Polled, Record};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};

@@ -27,7 +27,7 @@ use crate::run;
 use crate::run::tape::current::Tape;
 use crate::world::chance::Chance;
 use clap::{Parser, Subcommand, ValueEnum};
-use klamm_core::probe::Mutation;
+use klamm_protocol::probe::Mutation;
 use std::io::Write as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -375,7 +375,7 @@ fn madsim_tier(_: Plan, _: &Recorder) -> (Outcome, Features) {
 
 #[cfg(feature = "sim")]
 fn switch(mutant: Option<Mutation>) {
-    klamm_core::probe::activate(mutant);
+    klamm_protocol::probe::activate(mutant);
 }
 
 #[cfg(not(feature = "sim"))]
@@ -465,7 +465,7 @@ fn tell(job: &Job, ran: &Ran) -> ExitCode {
 fn write_history(outcome: &Outcome, path: &Path) -> std::io::Result<()> {
     let mut file = std::io::BufWriter::new(std::fs::File::create(path)?);
     for op in outcome.history.ops() {
-        klamm_jepsen::history::write_json_line(op, &mut file)?;
+        klamm_checker::history::write_json_line(op, &mut file)?;
     }
     file.flush()
 }

@@ -5,8 +5,8 @@ use super::{How, Job, Tier, replay_line, word};
 use crate::plan::Traffic;
 use crate::plan::profile::Profile;
 use crate::run::damage::Trial;
-use klamm_core::collections::{SharedSort as _, SortedMap};
-use klamm_core::probe::Mutation;
+use klamm_protocol::collections::{SharedSort as _, SortedMap};
+use klamm_protocol::probe::Mutation;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 

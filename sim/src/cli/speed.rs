@@ -2,7 +2,7 @@
 
 use super::{Job, Tier};
 use crate::plan::current::Plan;
-use klamm_core::collections::SharedSort as _;
+use klamm_protocol::collections::SharedSort as _;
 use std::process::ExitCode;
 
 /// The median of so many is told: the first run of a process waits for its memory, and any may share its core.

@@ -2,7 +2,7 @@
 
 use super::pairs::Pairs;
 use super::{How, Ran};
-use klamm_core::collections::SharedSort as _;
+use klamm_protocol::collections::SharedSort as _;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

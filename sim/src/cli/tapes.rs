@@ -100,7 +100,7 @@ pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep)
 }
 
 /// Runs a tape in a thread of its own.
-fn tried(tape: &Tape, tier: Tier, mutant: Option<klamm_core::probe::Mutation>) -> Tried {
+fn tried(tape: &Tape, tier: Tier, mutant: Option<klamm_protocol::probe::Mutation>) -> Tried {
     let job = Job { tier, mutant, chance: tape.chance(), replay: String::new(), tape: tape.clone() };
     let ran = job.run_apart();
     let (virtual_ns, inputs) = ran.outcome.as_ref().map_or((u64::MAX, 0), |outcome| (outcome.virtual_ns, outcome.counts.inputs));

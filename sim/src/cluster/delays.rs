@@ -3,7 +3,7 @@
 use crate::check::Oracle;
 use crate::plan::STALL_BEYOND_LOAD;
 use crate::plan::current::Fault;
-use klamm_core::protocol::ApiKey;
+use klamm_protocol::ApiKey;
 
 /// A message that is being sent.
 #[derive(Clone, Copy, Debug)]

@@ -2,12 +2,12 @@
 
 use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, SESSION, user_of};
 use crate::world::actor::{ClientId, node_of};
+use klamm_config::BrokerConfig;
 use klamm_core::broker::SaslConfig;
-use klamm_core::config::BrokerConfig;
-use klamm_core::id::ListenerId;
-use klamm_core::security::ALLOW_EVERYONE;
-use klamm_core::security::sasl::{Listener, Mechanism};
-use klamm_core::security::scram::Scram;
+use klamm_metadata::security::ALLOW_EVERYONE;
+use klamm_metadata::security::sasl::{Listener, Mechanism};
+use klamm_metadata::security::scram::Scram;
+use klamm_protocol::id::ListenerId;
 use std::time::Duration;
 
 /// A secured broker has its SASL listener between that of clients and that of controllers.

@@ -5,12 +5,12 @@ use crate::world::actor::ClientId;
 use crate::world::chance::Message;
 use klamm_core::broker::batches_of;
 use klamm_core::broker::io::Lane;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{CallId, ConnId, CorrelationId, ListenerId};
-use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
-use klamm_core::store::Region;
-use klamm_core::wire::batch::{BadBatch, Batch};
-use klamm_core::wire::{Chunk, Records};
+use klamm_log::store::Region;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{CallId, ConnId, CorrelationId, ListenerId};
+use klamm_protocol::wire::batch::{BadBatch, Batch};
+use klamm_protocol::wire::{Chunk, Records};
+use klamm_protocol::{ApiKey, Request, RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
 use std::collections::VecDeque;
 
 pub use crate::world::actor::LinkId;

@@ -9,16 +9,16 @@ use crate::plan::current::Mistake;
 use crate::world::actor::ClientId;
 use crate::world::disk::{Bites, Disk};
 use bytes::{Bytes, BytesMut};
-use klamm::fs::File as _;
-use klamm::observer::Activity;
-use klamm::store::{self, Identity, Opened, Options, Store};
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode, View};
-use klamm_core::collections::SortedMap;
-use klamm_core::controller::Image;
-use klamm_core::id::{ConnId, DirId, ListenerId, Ticket, Uuid};
-use klamm_core::store::op::StoreOp;
-use klamm_core::store::{Checksum, Region};
-use klamm_core::time::Now;
+use klamm_log::store::op::StoreOp;
+use klamm_log::store::{Checksum, Region};
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{ConnId, DirId, ListenerId, Ticket, Uuid};
+use klamm_protocol::time::Now;
+use klamm_server::observer::Activity;
+use klamm_store::{self as store, Identity, Opened, Options, Store};
+use klamm_sys::fs::File as _;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -183,7 +183,7 @@ impl Node {
 
     /// Whether it is neither up nor on its way up.
     #[must_use]
-    pub fn is_down(&self) -> bool {
+    pub(crate) fn is_down(&self) -> bool {
         matches!(self.life, Life::Down)
     }
 

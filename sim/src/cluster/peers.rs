@@ -6,10 +6,10 @@ use super::mesh::{Mesh, Step, kafka_dialect};
 use crate::world::actor::as_client;
 use klamm_core::broker::io::{Lane, Peer, Unreachable};
 use klamm_core::broker::{Input, fetched_of};
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{BrokerId, CallId, ConnId};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::api_versions::ApiVersionsRequest;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{BrokerId, CallId, ConnId};
+use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
+use klamm_protocol::{Request, Response};
 use std::collections::VecDeque;
 
 /// A node's connection to a peer.

@@ -1,6 +1,6 @@
 //! What is known of a log, by offset. Nearly all that is added or asked for lies at its end, where a tree is slowest and this is fastest.
 
-use klamm_core::id::Offset;
+use klamm_protocol::id::Offset;
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
 
@@ -112,7 +112,7 @@ impl<V> ByOffset<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::collections::SortedMap;
+    use klamm_protocol::collections::SortedMap;
     use rand::RngExt as _;
 
     #[test]
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn it_holds_what_a_tree_holds() {
-        let mut rng = klamm_core::rng::stream(0, "by offset");
+        let mut rng = klamm_protocol::rng::stream(0, "by offset");
         let (mut map, mut tree) = (ByOffset::default(), SortedMap::new());
         for value in 0..3_000 {
             let (at, more) = (Offset(rng.random_range(0..60)), rng.random_range(0..20));

@@ -4,8 +4,8 @@ use super::current::Plan;
 use super::fault::{DRIFT_MAX, Fault};
 use super::{LOAD, SECOND, pick};
 use crate::random::Random as _;
-use klamm_core::broker::CLOCK_TOLERANCE_MS;
-use klamm_core::rng::Rng;
+use klamm_protocol::rng::Rng;
+use klamm_protocol::time::CLOCK_TOLERANCE_MS;
 
 const DAY_MS: i64 = 86_400_000;
 

@@ -2,7 +2,7 @@
 
 use super::pick;
 use crate::random::Random as _;
-use klamm_core::rng::Rng;
+use klamm_protocol::rng::Rng;
 use serde::{Deserialize, Serialize};
 
 /// What the cleaner has to do.

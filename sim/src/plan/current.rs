@@ -10,9 +10,9 @@ use super::{
 use super::{LOAD, PARTITIONS, SECOND, controllers_of, metadata, operator, pick, producer, refine, some_nodes, trim};
 use super::{clocks, compaction, fault, fetchers, group, quorum, tiering, topics, triggered_crash, words};
 use crate::random::Random as _;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::config::Durability;
-use klamm_core::rng;
+use klamm_config::Durability;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::rng;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -230,14 +230,14 @@ impl Plan {
 
     /// Whether copies may be gone, or bad, that are then filled anew.
     #[must_use]
-    pub fn fills_anew(&self) -> bool {
+    pub(crate) fn fills_anew(&self) -> bool {
         let takes = |fault: &Fault| matches!(fault, Fault::FailReads(_) | Fault::Rot { .. } | Fault::Spoil { .. }) || fault.takes_a_disk();
         self.nodes > 1 && self.faults.iter().any(|(_, fault)| takes(fault))
     }
 
     /// Whether a node may lose what it has acknowledged, so that another one must have it.
     #[must_use]
-    pub fn loses_a_copy(&self) -> bool {
+    pub(crate) fn loses_a_copy(&self) -> bool {
         let is_cached = self.durability == Durability::PageCache;
         let takes = |fault: &Fault| fault.takes_a_disk() || (is_cached && fault.takes_power());
         self.faults.iter().any(|(_, fault)| takes(fault))
@@ -245,7 +245,7 @@ impl Plan {
 
     /// Whether a partition may be left without an electable replica: a second disk may break just after another node has lost a disk.
     #[must_use]
-    pub fn may_strand(&self) -> bool {
+    pub(crate) fn may_strand(&self) -> bool {
         let faults = || self.faults.iter().map(|(_, fault)| *fault);
         faults().any(Fault::takes_a_disk) && faults().any(|fault| matches!(fault, Fault::BreakDisk { .. }))
     }
@@ -276,7 +276,7 @@ impl Plan {
 
     /// The rack of whoever has this number: the racks take turns.
     #[must_use]
-    pub fn rack_of(&self, number: u32) -> Option<String> {
+    pub(crate) fn rack_of(&self, number: u32) -> Option<String> {
         Some(format!("r{}", number.checked_rem(self.racks)?))
     }
 
@@ -305,7 +305,7 @@ impl Plan {
 
     /// Those of them that vote at first.
     #[must_use]
-    pub fn first_voters(&self) -> Vec<u32> {
+    pub(crate) fn first_voters(&self) -> Vec<u32> {
         let count = self.quorum.map_or(u32::MAX, |knobs| knobs.first);
         self.voters().take(count as usize).collect()
     }

@@ -3,8 +3,8 @@
 use super::fault::Fault;
 use super::{LOAD, MS, SECOND, pick};
 use crate::random::Random as _;
-use klamm_core::protocol::ApiKey as A;
-use klamm_core::rng::Rng;
+use klamm_protocol::ApiKey as A;
+use klamm_protocol::rng::Rng;
 
 /// APIs whose messages race with each other, and whether nodes or clients call them.
 type Protocol = (&'static [A], bool);

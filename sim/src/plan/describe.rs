@@ -2,7 +2,7 @@
 
 use super::SECOND;
 use super::current::{Fault, Spoilt};
-use klamm_core::protocol::ApiKey;
+use klamm_protocol::ApiKey;
 
 impl Fault {
     /// Its name and a description, for reports and logs.

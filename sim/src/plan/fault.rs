@@ -2,15 +2,15 @@
 
 use super::{LOAD, MS, SECOND, pick};
 use crate::random::Random as _;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::config::Durability;
-use klamm_core::rng::Rng;
+use klamm_config::Durability;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::rng::Rng;
 use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
 /// A clock is off by so many millionths at most.
-pub const DRIFT_MAX: i64 = 50_000;
+pub(crate) const DRIFT_MAX: i64 = 50_000;
 
 /// A fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

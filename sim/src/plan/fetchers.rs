@@ -2,7 +2,7 @@
 
 use super::{MS, pick};
 use crate::random::Random as _;
-use klamm_core::rng::Rng;
+use klamm_protocol::rng::Rng;
 use serde::{Deserialize, Serialize};
 
 /// How much a follower asks for, and how long it waits for that.

@@ -2,8 +2,8 @@
 
 use super::{pick, words};
 use crate::random::Random as _;
-use klamm_core::client::assign::Assignor;
-use klamm_core::rng::Rng;
+use klamm_protocol::assign::Assignor;
+use klamm_protocol::rng::Rng;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::current::Plan;
 use crate::random::Random as _;
-use klamm_core::rng;
+use klamm_protocol::rng;
 
 pub(crate) const PRODUCERS_PER_PARTITION: usize = 150;
 pub(crate) const PRODUCERS_PER_BROKER: usize = 600;

@@ -4,9 +4,9 @@ use super::current::{Fault, Plan};
 use super::security::USERS;
 use super::{LOAD, SECOND, pick};
 use crate::random::Random as _;
-use klamm_core::controller::Image;
-use klamm_core::rng::Rng;
-use klamm_core::security::{ALLOW_EVERYONE, AUTHORIZER, SUPER_USERS};
+use klamm_metadata::controller::Image;
+use klamm_metadata::security::{ALLOW_EVERYONE, AUTHORIZER, SUPER_USERS};
+use klamm_protocol::rng::Rng;
 use serde::{Deserialize, Serialize};
 
 /// What is wrong with the file.

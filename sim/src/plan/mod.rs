@@ -28,13 +28,13 @@ mod validate;
 mod words;
 
 use crate::random::Random as _;
-use klamm_core::rng::Rng;
-use klamm_core::wire::batch::Compression;
+use klamm_protocol::rng::Rng;
+use klamm_protocol::wire::batch::Compression;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 pub use compaction::CompactionKnobs;
-pub use fault::DRIFT_MAX;
+pub(crate) use fault::DRIFT_MAX;
 pub(crate) use fault::STALL_BEYOND_LOAD;
 pub use fetchers::FetcherKnobs;
 pub use group::{ConsumerKnobs, GroupKnobs};
@@ -50,7 +50,7 @@ pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1_000 * MS;
 
 /// How long clients are at work in general before the run heals and drains.
-pub const LOAD: u64 = 32 * SECOND;
+pub(crate) const LOAD: u64 = 32 * SECOND;
 
 /// Partitions of each topic, as Jepsen's kafka workload has it.
 pub const PARTITIONS: u32 = 2;

@@ -1,6 +1,6 @@
 //! The names that are the same in every plan. Nodes are configured with them, and workloads use them in requests.
 
-use klamm_core::config::Endpoint;
+use klamm_config::Endpoint;
 
 /// The cluster id.
 pub(crate) const CLUSTER: &str = "klamm-simulation-00000";

@@ -5,13 +5,13 @@ use crate::plan::current::Plan;
 use crate::plan::{CLUSTER, GROUP_BYTES_MAX, controller_endpoint, limits};
 use crate::random::Random as _;
 use bytes::Bytes;
-use klamm::store::{Identity, MetaProperties, Options as StoreOptions};
-use klamm_core::config::{Durability, quorum};
-use klamm_core::id::{BrokerId, Uuid};
-use klamm_core::quorum::Replica as Voter;
-use klamm_core::rng;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::records::control::first_checkpoint as first_checkpoint_of;
+use klamm_config::{Durability, quorum};
+use klamm_metadata::quorum::Replica as Voter;
+use klamm_protocol::id::{BrokerId, Uuid};
+use klamm_protocol::rng;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::records::control::first_checkpoint as first_checkpoint_of;
+use klamm_store::{Identity, MetaProperties, Options as StoreOptions};
 use std::collections::BTreeSet;
 
 /// Below so many free bytes a simulated broker takes no more records.

@@ -3,9 +3,9 @@
 use super::current::{Fault, Plan};
 use super::{LOAD, MS, SECOND, TopicKnobs};
 use crate::random::Random as _;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::config::Durability;
-use klamm_core::rng;
+use klamm_config::Durability;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::rng;
 
 impl Plan {
     /// Adds one such mistake to two thirds of the runs in which no other fault can destroy a copy of a record. In a quarter of the

@@ -2,8 +2,8 @@
 
 use super::current::Plan;
 use super::{ProducerKnobs, TopicKnobs};
-use klamm_core::config::Durability;
-use klamm_core::wire::batch::Compression;
+use klamm_config::Durability;
+use klamm_protocol::wire::batch::Compression;
 use std::time::Duration;
 
 /// Each sets a knob to what needs least explanation.

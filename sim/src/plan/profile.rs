@@ -6,7 +6,7 @@
 use super::current::{Fault, FileKind, Plan};
 use super::{MS, Retention, SECOND, triggered_crash};
 use clap::ValueEnum;
-use klamm_core::config::Durability;
+use klamm_config::Durability;
 
 /// Of so many seeds one is taken.
 const OF: u64 = 32;

@@ -3,7 +3,7 @@
 use super::current::Fault;
 use super::{LOAD, MS, SECOND, pick};
 use crate::random::Random as _;
-use klamm_core::rng::Rng;
+use klamm_protocol::rng::Rng;
 use serde::{Deserialize, Serialize};
 
 /// A quorum whose voters are named with their directories, and so can change (KIP-853). Without it they are those of `controller.quorum.voters`.

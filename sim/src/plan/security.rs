@@ -2,8 +2,8 @@
 
 use super::current::Plan;
 use crate::random::Random as _;
-use klamm_core::rng;
-use klamm_core::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
+use klamm_metadata::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
+use klamm_protocol::rng;
 use std::time::Duration;
 
 /// The listener of brokers that needs a login.

@@ -3,7 +3,7 @@
 use super::current::Plan;
 use super::{LOAD, MS, Retention, SECOND, Trim, pick};
 use crate::random::Random as _;
-use klamm_core::rng;
+use klamm_protocol::rng;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -94,7 +94,7 @@ pub(super) fn with_expiry(seed: u64, trim: Option<Trim>) -> Option<Trim> {
 impl TieringKnobs {
     /// Whether the next segment that is committed is damaged. Otherwise it is the next manifest that is read.
     #[must_use]
-    pub fn damages_segment(self) -> bool {
+    pub(crate) fn damages_segment(self) -> bool {
         self.damaged_at.is_some_and(|at| at % 2 == 0)
     }
 

@@ -4,7 +4,7 @@
 use super::current::Plan;
 use crate::random::Random as _;
 use clap::ValueEnum;
-use klamm_core::rng;
+use klamm_protocol::rng;
 
 /// Of so many seeds one has heavy traffic: a sweep spends about as long on it as on the others together.
 const HEAVY_ONE_IN: u32 = 8;

@@ -3,7 +3,7 @@
 use super::current::Plan;
 use super::pick;
 use crate::random::Random as _;
-use klamm_core::rng;
+use klamm_protocol::rng;
 use std::time::Duration;
 
 /// The transactions' input, which a processor copies to `OUTPUT`.
@@ -63,7 +63,7 @@ impl Plan {
 
     /// The topics that only a plan with transactions has.
     pub(crate) fn transaction_topics(&self) -> impl Iterator<Item = &'static str> + use<> {
-        let own = self.transactions().into_iter().flat_map(|_| [INPUT, OUTPUT, KEYED, klamm_core::partition::TRANSACTIONS_TOPIC]);
+        let own = self.transactions().into_iter().flat_map(|_| [INPUT, OUTPUT, KEYED, klamm_protocol::topic::name::TRANSACTIONS_TOPIC]);
         own.chain(self.has_share_group().then_some(SHARE_STATE))
     }
 }

@@ -3,9 +3,9 @@
 use super::current::Fault;
 use super::{LOAD, MS, SECOND, TopicKnobs};
 use crate::random::Random as _;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::config::Durability;
-use klamm_core::rng::Rng;
+use klamm_config::Durability;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::rng::Rng;
 
 /// In half of the runs one to four triggered crashes more.
 pub(super) fn with(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
@@ -68,7 +68,7 @@ impl Fault {
 #[cfg(test)]
 mod tests {
     use crate::plan::current::{Fault, Plan};
-    use klamm_core::config::Durability;
+    use klamm_config::Durability;
 
     #[test]
     fn the_machine_that_loses_its_power_as_it_joins_is_the_only_one_that_loses_anything() {

@@ -4,9 +4,9 @@ use super::CLUSTER;
 use super::nodes::properties;
 use crate::plan::current::{Fault, Plan};
 use crate::plan::{LOG_DIRS, NODES_MAX, PARTITIONS};
-use klamm_core::config::BrokerConfig;
-use klamm_core::id::BrokerId;
-use klamm_core::protocol::ApiKey;
+use klamm_config::BrokerConfig;
+use klamm_protocol::ApiKey;
+use klamm_protocol::id::BrokerId;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 

@@ -28,22 +28,22 @@ macro_rules! by_name {
     };
 }
 
-by_name! { durability: klamm_core::config::Durability {
-    klamm_core::config::Durability::Fsync = "fsync",
-    klamm_core::config::Durability::PageCache = "page-cache",
+by_name! { durability: klamm_config::Durability {
+    klamm_config::Durability::Fsync = "fsync",
+    klamm_config::Durability::PageCache = "page-cache",
 } }
 
-by_name! { compression: klamm_core::wire::batch::Compression {
-    klamm_core::wire::batch::Compression::None = "none",
-    klamm_core::wire::batch::Compression::Gzip = "gzip",
-    klamm_core::wire::batch::Compression::Snappy = "snappy",
-    klamm_core::wire::batch::Compression::Lz4 = "lz4",
-    klamm_core::wire::batch::Compression::Zstd = "zstd",
+by_name! { compression: klamm_protocol::wire::batch::Compression {
+    klamm_protocol::wire::batch::Compression::None = "none",
+    klamm_protocol::wire::batch::Compression::Gzip = "gzip",
+    klamm_protocol::wire::batch::Compression::Snappy = "snappy",
+    klamm_protocol::wire::batch::Compression::Lz4 = "lz4",
+    klamm_protocol::wire::batch::Compression::Zstd = "zstd",
 } }
 
 /// Assignors, in the order of a member's wishes.
 pub(crate) mod assignors {
-    use klamm_core::client::assign::Assignor;
+    use klamm_protocol::assign::Assignor;
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
 

@@ -1,7 +1,7 @@
 //! What clients did: each operation from its beginning to its end, in lanes, so that no two of one lane overlap.
 
-use klamm_core::collections::{SharedSort as _, SortedMap};
-use klamm_jepsen::history::{Action, History, Mop, Op, Process, Stage};
+use klamm_checker::history::{Action, History, Mop, Op, Process, Stage};
+use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::collections::BTreeSet;
 
 /// What a send or a poll touched of one key.
@@ -138,7 +138,7 @@ fn touched_by(action: &Action) -> (Vec<Touched>, String) {
             Mop::Poll(Some(polled)) => {
                 for (key, records) in polled {
                     let offset =
-                        |record: Option<&klamm_jepsen::history::Record>| record.and_then(|record| record.offset).map_or(-1, |at| at.0);
+                        |record: Option<&klamm_checker::history::Record>| record.and_then(|record| record.offset).map_or(-1, |at| at.0);
                     touched.push(Touched {
                         key: key.0,
                         first: offset(records.first()),
@@ -156,7 +156,7 @@ fn touched_by(action: &Action) -> (Vec<Touched>, String) {
 #[cfg(test)]
 mod tests {
     use super::Deeds;
-    use klamm_jepsen::history::{Action, Completion, Key, Offset, Process, Recorder, Value};
+    use klamm_checker::history::{Action, Completion, Key, Offset, Process, Recorder, Value};
 
     #[test]
     fn a_process_whose_outcome_is_unknown_hands_its_lane_on() {

@@ -3,7 +3,7 @@
 use super::recording::Recording;
 use super::sheet::Told;
 use crate::workload::partition_name;
-use klamm_jepsen::history::{Key, Offset, Op, Value};
+use klamm_checker::history::{Key, Offset, Op, Value};
 
 /// What a history shows that it may not: the smallest evidence.
 #[derive(Clone, Debug, Default)]

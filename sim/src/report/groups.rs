@@ -1,14 +1,14 @@
 //! What members of groups and their coordinators say to each other, in words: each line begins with the group's name.
 
 use super::recording::Recording;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{PartitionIndex, Uuid};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions};
-use klamm_core::wire::api::join_group::{JoinGroupRequest, JoinGroupResponse};
-use klamm_core::wire::api::offset_commit::OffsetCommitRequest;
-use klamm_core::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use klamm_core::wire::records::consumer::{ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions};
+use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupResponse};
+use klamm_protocol::wire::api::offset_commit::OffsetCommitRequest;
+use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use klamm_protocol::wire::records::consumer::{ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition};
+use klamm_protocol::{Request, Response};
 
 impl Recording {
     /// Nothing where it is not of a group.

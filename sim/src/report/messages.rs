@@ -1,15 +1,15 @@
 //! Messages on their way: who sent what to whom, when it came, and which partitions it speaks of.
 
 use super::recording::Recording;
-use crate::show;
 use crate::world::actor::LinkId;
 use crate::world::actor::first_error;
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::{Request, RequestHeader, Response};
-use klamm_core::wire::api::alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
-use klamm_core::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};
-use klamm_core::wire::api::produce::{ProduceRequest, ProduceResponse};
+use klamm_explore::show;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
+use klamm_protocol::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};
+use klamm_protocol::wire::api::produce::{ProduceRequest, ProduceResponse};
+use klamm_protocol::{Request, RequestHeader, Response};
 use std::collections::VecDeque;
 
 /// So many messages are kept; of more, the oldest are forgotten.
@@ -173,7 +173,7 @@ impl Recording {
     fn produce(&self, produce: &ProduceRequest) -> Vec<(u16, String)> {
         let all = produce.topic_data.iter().flat_map(|topic| topic.partition_data.iter().map(move |data| (topic, data)));
         let words = all.filter_map(|(topic, data)| {
-            let bytes = data.records.as_ref().map_or(0, klamm_core::wire::Records::len);
+            let bytes = data.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
             Some((self.number_of(topic.topic_id, &topic.name, data.index)?, format!("{bytes} bytes")))
         });
         words.take(NAMED_MAX).collect()
@@ -222,7 +222,7 @@ fn of_fetched(answer: &PartitionData) -> String {
     if !answer.error_code.is_none() {
         return of_code(answer.error_code);
     }
-    let bytes = answer.records.as_ref().map_or(0, klamm_core::wire::Records::len);
+    let bytes = answer.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
     let diverging = &answer.diverging_epoch;
     if diverging.epoch.0 >= 0 {
         return format!("diverging epoch {} ends at offset {}", diverging.epoch, diverging.end_offset);

@@ -5,10 +5,10 @@ use crate::report::Witness;
 use crate::workload::Shared;
 use crate::workload::gone::Gone;
 use crate::world::trace::Trace;
+use klamm_checker::check::{self, Report, Verdict as Judgement};
+use klamm_checker::history::{Action, History, Mop, Op, Process, Stage};
 use klamm_core::broker::io::Level;
-use klamm_core::collections::SortedMap;
-use klamm_jepsen::check::{self, Report, Verdict as Judgement};
-use klamm_jepsen::history::{Action, History, Mop, Op, Process, Stage};
+use klamm_protocol::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Counts of a run, for the proof that a seed has a size.
@@ -122,12 +122,6 @@ impl Outcome {
         Self { seed, violations, witness, trace, events, virtual_ns, failover_ns, counts, acknowledged, faults, probes, history, notes }
     }
 
-    /// The rule that was broken first.
-    #[must_use]
-    pub fn broken_rule(&self) -> Option<String> {
-        self.violations.first().map(|violation| rule_of(violation))
-    }
-
     /// Whether nothing was found.
     #[must_use]
     pub fn is_clean(&self) -> bool {
@@ -168,7 +162,7 @@ pub fn rule_of(violation: &str) -> String {
 
 #[cfg(feature = "sim")]
 fn probes() -> BTreeMap<&'static str, u64> {
-    klamm_core::probe::take_hits()
+    klamm_protocol::probe::take_hits()
 }
 
 #[cfg(not(feature = "sim"))]
@@ -273,7 +267,7 @@ fn words(history: &History, report: &Report) -> Vec<Found> {
 mod tests {
     use super::judge_reads;
     use super::rule_of;
-    use klamm_jepsen::history::{Action, Completion, History, Key, Offset, Polled, Process, Record, Recorder, Value};
+    use klamm_checker::history::{Action, Completion, History, Key, Offset, Polled, Process, Record, Recorder, Value};
 
     const KEY: Key = Key(0);
 

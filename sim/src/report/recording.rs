@@ -4,15 +4,16 @@ use super::messages::Messages;
 use super::thin;
 use crate::check::Oracle;
 use crate::workload::Book;
+use klamm_checker::history::{History, Process};
 use klamm_core::broker::View;
 use klamm_core::broker::io::Level;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::controller::Image;
-use klamm_core::controller::image::Partition as Decided;
-use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
-use klamm_core::log::Log;
-use klamm_core::partition::{Partition, PartitionId, Role};
-use klamm_jepsen::history::{History, Process};
+use klamm_log::log::Log;
+use klamm_log::partition::{Partition, Role};
+use klamm_metadata::controller::Image;
+use klamm_metadata::controller::image::Partition as Decided;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Uuid};
 use std::collections::BTreeSet;
 
 /// So many partitions are kept; topics that come and go make more of them.

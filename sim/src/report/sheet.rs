@@ -6,10 +6,10 @@ use super::messages::{End, Message};
 use super::recording::{Band, Part, Point, Recording, State, Track};
 use super::story::{Line, story};
 use super::thin;
+use klamm_checker::history::{History, Key, Mop, Stage};
 use klamm_core::broker::io::Level;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::id::BrokerId;
-use klamm_jepsen::history::{History, Key, Mop, Stage};
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::id::BrokerId;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

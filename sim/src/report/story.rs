@@ -4,10 +4,10 @@ use super::finding::{self, Finding, Witness};
 use super::messages::{End, Message};
 use super::recording::{Band, Part, Point, Recording, State, Track};
 use super::thin;
-use klamm_core::collections::{SharedSort as _, SortedSet};
-use klamm_core::controller::image::Partition as Decided;
-use klamm_core::id::BrokerId;
-use klamm_jepsen::history::Stage;
+use klamm_checker::history::Stage;
+use klamm_metadata::controller::image::Partition as Decided;
+use klamm_protocol::collections::{SharedSort as _, SortedSet};
+use klamm_protocol::id::BrokerId;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
@@ -235,8 +235,8 @@ fn told_by_clients(witness: &Witness) -> Vec<Line> {
 }
 
 /// Of a poll only the records concerned.
-fn shown(mop: &klamm_jepsen::history::Mop, witness: &Witness) -> String {
-    use klamm_jepsen::history::Mop;
+fn shown(mop: &klamm_checker::history::Mop, witness: &Witness) -> String {
+    use klamm_checker::history::Mop;
     match mop {
         Mop::Send { key, offset, value } => {
             let at = offset.map(|offset| format!(" at offset {}", offset.0)).unwrap_or_default();
@@ -246,7 +246,7 @@ fn shown(mop: &klamm_jepsen::history::Mop, witness: &Witness) -> String {
         Mop::Poll(Some(polled)) => {
             let mut text = String::new();
             for (key, records) in polled.iter().filter(|(key, _)| witness.key.is_none_or(|meant| meant == **key)) {
-                let is_meant = |record: &&klamm_jepsen::history::Record| {
+                let is_meant = |record: &&klamm_checker::history::Record| {
                     witness.values.contains(&record.value) || record.offset.is_some_and(|offset| witness.offsets.contains(&offset))
                 };
                 let meant: Vec<String> = records.iter().filter(is_meant).take(8).map(record_words).collect();
@@ -259,7 +259,7 @@ fn shown(mop: &klamm_jepsen::history::Mop, witness: &Witness) -> String {
     }
 }
 
-fn record_words(record: &klamm_jepsen::history::Record) -> String {
+fn record_words(record: &klamm_checker::history::Record) -> String {
     format!("value {}{}", record.value.0, record.offset.map(|offset| format!(" at {}", offset.0)).unwrap_or_default())
 }
 

@@ -1,7 +1,7 @@
 //! The report as text: the same timeline, one line an event.
 
 use super::sheet::Sheet;
-use klamm_core::collections::{SharedSort as _, SortedMap};
+use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::fmt::Write as _;
 
 /// So many messages of a group are shown.

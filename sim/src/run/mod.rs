@@ -12,6 +12,6 @@ pub mod tape;
 
 pub use mesh::apps::Ended;
 pub(crate) use mesh::apps::{Apps, run_apps};
-pub use mesh::large::{Size, run_large};
+pub(crate) use mesh::large::{Size, run_large};
 pub use mesh::run_plan;
 pub(crate) use mesh::{run_with_features, wait_for};

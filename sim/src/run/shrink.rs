@@ -64,7 +64,7 @@ struct Shrinker<'a> {
 
 /// The smallest tape that was found within so many runs to break the same rule as `tape`, with everything written down that it decides.
 /// `None` where `tape` breaks none. `tell` hears of each step, with the smallest tape where there is a new one.
-pub fn shrink_tape(tape: Tape, tries_max: u32, run: RunTape<'_>, tell: &mut dyn FnMut(Progress, Option<&Tape>)) -> Option<Tape> {
+pub(crate) fn shrink_tape(tape: Tape, tries_max: u32, run: RunTape<'_>, tell: &mut dyn FnMut(Progress, Option<&Tape>)) -> Option<Tape> {
     let tried = run(&tape);
     let rule = tried.breaks.clone()?;
     let mut shrinker = Shrinker { best: tape, tried, rule, left: tries_max, tries: 1, more_seeds: 0, seeds: 0, jobs: 1, run, tell };

@@ -2,12 +2,12 @@
 
 use super::Book;
 use crate::world::actor::{Actor, FromClient, ToClient};
-use klamm_core::client::io::Address;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{CallId, ConnId};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::{Instant, Now};
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::address::Address;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{CallId, ConnId};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::{Request, Response};
 use std::collections::VecDeque;
 use std::time::Duration;
 

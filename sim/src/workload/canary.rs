@@ -6,12 +6,12 @@ use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::plan::current::Plan;
 use crate::workload::operation::{Needs, Operation};
 use crate::world::actor::{Actor, ClientId};
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::LeaderEpoch;
-use klamm_core::partition::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use klamm_core::wire::api::fetch::FetchRequest;
-use klamm_core::wire::record::Identity;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::LeaderEpoch;
+use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use klamm_protocol::wire::api::fetch::FetchRequest;
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 /// No operator moves or reconfigures it.

@@ -32,13 +32,14 @@ use crate::workload::{Book, PARTITIONS, canary, security, share, streams, tierin
 use crate::world::actor::BoxedActor;
 use crate::world::actor::{ClientId, node_address};
 use crate::world::chance::{Chance, Matter};
-use klamm_core::client::consumer::{GroupConfig, Protocol};
-use klamm_core::client::io::{Address, Common};
-use klamm_core::client::producer::{Acks, Config as ProducerConfig};
-use klamm_core::id::BrokerId;
-use klamm_core::rng::Rng;
-use klamm_core::time::Instant;
-use klamm_jepsen::history::Key;
+use klamm_checker::history::Key;
+use klamm_client::consumer::{GroupConfig, Protocol};
+use klamm_client::io::Common;
+use klamm_client::producer::{Acks, Config as ProducerConfig};
+use klamm_protocol::address::Address;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::rng::Rng;
+use klamm_protocol::time::Instant;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -285,7 +286,7 @@ fn questioners(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxed
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
         let think = Duration::from_millis(300);
-        let rng = klamm_core::rng::stream(plan.seed, &format!("ends of {node}"));
+        let rng = klamm_protocol::rng::stream(plan.seed, &format!("ends of {node}"));
         all.push((ClientId(700 + node), Box::new(TaskClient::new(vec![at.clone()], Ends::new(keys(plan), think, book.clone(), rng)))));
     }
     all

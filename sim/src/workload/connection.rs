@@ -2,11 +2,11 @@
 //! node if there are several.
 
 use crate::world::actor::{FromClient, ToClient};
-use klamm_core::client::io::Address;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{CallId, ConnId};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::{Instant, Now};
+use klamm_protocol::address::Address;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{CallId, ConnId};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::{Request, Response};
 use std::collections::VecDeque;
 use std::time::Duration;
 

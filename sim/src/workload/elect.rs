@@ -2,11 +2,11 @@
 
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::PartitionIndex;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::{Instant, Now};
-use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, ElectLeadersResponse, TopicPartitions};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, ElectLeadersResponse, TopicPartitions};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// Between two attempts.

@@ -9,11 +9,11 @@ use super::whole::Whole;
 use super::{Book, PARTITIONS, partition_name, place, transactions};
 use crate::plan::CompactionKnobs;
 use crate::plan::current::Plan;
-use crate::show;
 use crate::world::actor::{BoxedActor, ClientId};
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::Address;
-use klamm_jepsen::history::Key;
+use klamm_checker::history::Key;
+use klamm_explore::show;
+use klamm_protocol::address::Address;
+use klamm_protocol::topic::TopicPartition;
 use std::time::Duration;
 
 /// The client that waits for all groups to settle, if the plan has any.

@@ -1,9 +1,9 @@
 //! Which records may be gone by right: those that an operator deleted, and those that retention may have deleted. All others must be there.
 
-use klamm_core::broker::CLOCK_TOLERANCE_MS;
-use klamm_core::collections::SortedMap;
-use klamm_core::time::Timestamp;
-use klamm_jepsen::history::Key;
+use klamm_checker::history::Key;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::time::CLOCK_TOLERANCE_MS;
+use klamm_protocol::time::Timestamp;
 
 pub use crate::plan::Retention;
 

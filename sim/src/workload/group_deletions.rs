@@ -1,6 +1,6 @@
 //! How often each group has been deleted. The oracle counts the committed tombstones, and the clients' checks read the counts.
 
-use klamm_core::collections::SortedMap;
+use klamm_protocol::collections::SortedMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// A run has one thread. The mutex keeps the public types that hold this `Send` and `Sync`.

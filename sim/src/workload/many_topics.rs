@@ -3,12 +3,12 @@
 use super::Book;
 use super::script::{Outcome, Script, ScriptActor, batch, produce_request, require_ok};
 use crate::world::actor::Actor;
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_core::wire::api::metadata::MetadataRequest;
-use klamm_core::wire::api::produce::ProduceRequest;
-use klamm_core::wire::record::Identity;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::wire::api::metadata::MetadataRequest;
+use klamm_protocol::wire::api::produce::ProduceRequest;
+use klamm_protocol::wire::record::Identity;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;

@@ -42,12 +42,12 @@ pub mod whole;
 
 use gone::Gone;
 use group::Ledger;
-use klamm_core::client::{Topic, TopicPartition};
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{BrokerId, LeaderEpoch, Uuid};
-use klamm_core::quorum::Replica as Voter;
-use klamm_core::time::Instant;
-use klamm_jepsen::history::{Key, Offset, Process, Recorder, Value};
+use klamm_checker::history::{Key, Offset, Process, Recorder, Value};
+use klamm_metadata::quorum::Replica as Voter;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Uuid};
+use klamm_protocol::time::Instant;
+use klamm_protocol::topic::{Topic, TopicPartition};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -145,7 +145,7 @@ impl Shared {
     }
 
     /// Lets `act` write into the ledger of a group; what it finds is a violation.
-    pub fn with_group(&mut self, group: &str, act: impl FnOnce(&mut Ledger) -> Result<(), String>) {
+    pub(crate) fn with_group(&mut self, group: &str, act: impl FnOnce(&mut Ledger) -> Result<(), String>) {
         let ledger = self.groups.entry(group.to_owned()).or_default();
         ledger.set_deletions(self.group_deletions.count(group));
         if let Err(what) = act(ledger) {
@@ -155,14 +155,14 @@ impl Shared {
 
     /// Whether the record may have been deleted by now: somebody asked for that, or retention may.
     #[must_use]
-    pub fn may_be_gone(&self, key: Key, offset: i64) -> bool {
+    pub(crate) fn may_be_gone(&self, key: Key, offset: i64) -> bool {
         let time = self.times.get(&key).and_then(|times| times.get(&offset)).copied();
         self.gone.may(key, offset, time)
     }
 
     /// Whether all is healed by then, and was for a while.
     #[must_use]
-    pub fn is_calm(&self, at: Instant) -> bool {
+    pub(crate) fn is_calm(&self, at: Instant) -> bool {
         self.calm_from.is_some_and(|from| at.0 >= from)
     }
 

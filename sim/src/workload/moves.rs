@@ -3,17 +3,19 @@
 use super::{Book, PARTITIONS, compacted, sequence};
 use crate::plan::current::Plan;
 use crate::random::Random as _;
-use crate::show;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, PartitionIndex};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::rng::{self, Rng};
-use klamm_core::time::{Instant, Now};
-use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
-use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use klamm_core::wire::api::list_partition_reassignments::{ListPartitionReassignmentsRequest, OngoingPartitionReassignment};
+use klamm_explore::show;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, PartitionIndex};
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::wire::api::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use klamm_protocol::wire::api::list_partition_reassignments::{ListPartitionReassignmentsRequest, OngoingPartitionReassignment};
+use klamm_protocol::{Request, Response};
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use std::time::Duration;
 

@@ -4,12 +4,12 @@
 //! It names the newest leader epoch that it has heard of in each fetch (KIP-320), and so never takes the word of whoever was deposed and does not know.
 
 use super::place;
-use crate::show;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, LeaderEpoch};
-use klamm_core::time::Instant;
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
-use klamm_jepsen::history::Key;
+use klamm_checker::history::Key;
+use klamm_explore::show;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, LeaderEpoch};
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use std::time::Duration;
 
 /// Then it asks the leader again who is near: Kafka's `metadata.max.age.ms`, in a run that is short.
@@ -64,7 +64,7 @@ impl Nearby {
 
     /// Whether it reads from a follower.
     #[must_use]
-    pub fn is_at_replica(&self) -> bool {
+    pub(crate) fn is_at_replica(&self) -> bool {
         self.replica.is_some()
     }
 
@@ -80,7 +80,7 @@ impl Nearby {
     ///
     /// # Errors
     /// It may not name that one.
-    pub fn sent_to(&mut self, now: Instant, replica: BrokerId) -> Result<(), String> {
+    pub(crate) fn sent_to(&mut self, now: Instant, replica: BrokerId) -> Result<(), String> {
         if let Some((at, _)) = self.replica {
             return Err(format!("follower {at} returned a preferred read replica ({replica})"));
         }
@@ -98,7 +98,7 @@ impl Nearby {
     }
 
     /// The replica has been read from for long enough. Says whether it was just left.
-    pub fn ends_lease(&mut self, now: Instant) -> bool {
+    pub(crate) fn ends_lease(&mut self, now: Instant) -> bool {
         self.replica.take_if(|(_, until)| *until <= now).is_some()
     }
 
@@ -137,7 +137,7 @@ pub(super) fn leader_in(response: &MetadataResponse, key: Key) -> Option<(Broker
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
+    use klamm_protocol::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 
     fn nearby() -> Nearby {
         let brokers = [(1, "r1"), (2, "r0"), (3, "r1")].map(|(id, rack)| (BrokerId(id), rack.to_owned()));

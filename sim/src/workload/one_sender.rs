@@ -8,7 +8,7 @@ use crate::plan::current::Plan;
 impl Plan {
     /// The same with one client, which sends so many records one after the other: what the logs hold then does not depend on any timing.
     #[must_use]
-    pub fn with_one_sender(mut self, records: u64) -> Self {
+    pub(crate) fn with_one_sender(mut self, records: u64) -> Self {
         self.producers = vec![ProducerKnobs { processes: 1, records: Some(records), ..self.producers[0].clone() }];
         self.absent.extend(clients::ids(&self).into_iter().filter(|client| ![ADMIN, FIRST_PRODUCER].contains(client)));
         self

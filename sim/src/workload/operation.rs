@@ -1,6 +1,6 @@
 //! What canaries report about their operations, for the `progress` check.
 
-use klamm_core::collections::SortedMap;
+use klamm_protocol::collections::SortedMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// What an operation needs besides the leaders of its partitions.

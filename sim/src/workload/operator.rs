@@ -2,16 +2,16 @@
 
 use super::{Book, PARTITIONS};
 use crate::random::Random as _;
-use crate::show;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::rng::{self, Rng};
-use klamm_core::time::{Instant, Now};
-use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse};
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_explore::show;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse};
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// A topic, as the requests about settings number it.

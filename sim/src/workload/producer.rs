@@ -3,18 +3,19 @@
 use super::partition_name;
 use super::{Book, encode, place};
 use crate::random::Random as _;
-use crate::show;
 use crate::world::actor::{Actor, FromClient, ToClient};
-use klamm_core::client::producer::{Acks, Command, Config, Event, Failure, NewRecord, Producer, Token, Why, Written};
-use klamm_core::client::{Effect, Input, TopicPartition};
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::PartitionIndex;
-use klamm_core::protocol::Response;
-use klamm_core::rng::{self, Rng};
-use klamm_core::time::{Instant, Now, Timestamp};
-use klamm_core::wire::record::Payload;
-use klamm_jepsen::history::{Action, Completion, Key, Offset, Process, Value};
+use klamm_checker::history::{Action, Completion, Key, Offset, Process, Value};
+use klamm_client::producer::{Acks, Command, Config, Event, Failure, NewRecord, Producer, Token, Why, Written};
+use klamm_client::{Effect, Input};
+use klamm_explore::show;
+use klamm_protocol::Response;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::record::Payload;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -154,7 +155,7 @@ impl ProducerActor {
         }
         for answer in response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses) {
             if answer.error_code == ErrorCode::NONE && self.doubts.random_ratio(self.options.doubts, 100) {
-                (answer.error_code, answer.base_offset) = (ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND, klamm_core::id::Offset(-1));
+                (answer.error_code, answer.base_offset) = (ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND, klamm_protocol::id::Offset(-1));
             }
         }
     }

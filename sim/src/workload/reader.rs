@@ -4,20 +4,20 @@
 use super::nearby::{Nearby, Racks, leader_in, who_leads};
 use super::partition_name;
 use super::{Book, decode, place};
-use crate::show;
 use crate::world::actor::{Actor, FromClient, ToClient};
-use klamm_core::client::io::Address;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, PartitionIndex};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::{Instant, Now, Timestamp};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic};
-use klamm_core::wire::api::metadata::MetadataResponse;
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::record::Records;
-use klamm_jepsen::history::{self, Action, Completion, Key, Polled, Process, Record};
+use klamm_checker::history::{self, Action, Completion, Key, Polled, Process, Record};
+use klamm_explore::show;
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, PartitionIndex};
+use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic};
+use klamm_protocol::wire::api::metadata::MetadataResponse;
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::Records;
+use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -402,7 +402,7 @@ impl ReaderActor {
             } else if (uploaded..high).contains(&position.next)
                 && !may_be_deleted
                 && !is_sent_on
-                && answer.records.as_ref().is_none_or(klamm_core::wire::Records::is_empty)
+                && answer.records.as_ref().is_none_or(klamm_protocol::wire::Records::is_empty)
             {
                 self.violation(format!(
                     "{}: empty fetch response at offset {}, below its high watermark {high}",
@@ -550,8 +550,8 @@ impl Actor for ReaderActor {
 mod tests {
     use super::*;
     use crate::cluster::mesh::Mesh;
-    use klamm_core::wire::api::fetch::FetchableTopicResponse;
-    use klamm_core::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
+    use klamm_protocol::wire::api::fetch::FetchableTopicResponse;
+    use klamm_protocol::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 
     fn reader(nodes: u32, book: &Book) -> ReaderActor {
         let options = Options {

@@ -4,8 +4,8 @@ use super::Book;
 use super::script::{Outcome, Script, ScriptActor, batch, produce_request};
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::world::actor::Actor;
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_core::wire::record::Identity;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 /// Creates a topic through `entry`, and sends it `count` records with acks=0, one per `interval`.

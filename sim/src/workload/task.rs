@@ -2,9 +2,9 @@
 
 use crate::workload::connection::{Heard, Line};
 use crate::world::actor::{Actor, FromClient, ToClient};
-use klamm_core::client::io::Address;
-use klamm_core::protocol::Response;
-use klamm_core::time::{Instant, Now};
+use klamm_protocol::Response;
+use klamm_protocol::address::Address;
+use klamm_protocol::time::{Instant, Now};
 
 /// What a client does by a line of its own.
 pub(crate) trait Task {

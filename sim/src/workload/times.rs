@@ -4,13 +4,13 @@ use super::{Book, place};
 use crate::random::Random as _;
 use crate::workload::connection::{Line, is_elsewhere};
 use crate::workload::task::Task;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, LeaderEpoch, PartitionIndex};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::rng::{self, Rng};
-use klamm_core::time::{Instant, Now, Timestamp};
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_jepsen::history::Key;
+use klamm_checker::history::Key;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex};
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// Of the largest time, as `ListOffsets` names it.

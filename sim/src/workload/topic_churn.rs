@@ -2,22 +2,22 @@
 
 use super::Book;
 use crate::random::Random as _;
-use crate::show;
 use crate::workload::connection::{Line, is_elsewhere};
 use crate::workload::task::Task;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::rng::{self, Rng};
-use klamm_core::time::{Instant, Now};
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_core::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
-use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload, Records};
+use klamm_explore::show;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
+use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload, Records};
+use klamm_protocol::{Request, Response};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

@@ -2,14 +2,14 @@
 //! all its replicas are in sync.
 
 use super::Book;
-use crate::show;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
-use klamm_core::collections::SortedSet;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::{Instant, Now};
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataResponse};
+use klamm_explore::show;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataResponse};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// Between two questions.
@@ -80,9 +80,9 @@ fn missing(brokers: usize, response: &MetadataResponse) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::missing;
-    use klamm_core::error::ErrorCode;
-    use klamm_core::id::BrokerId;
-    use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic};
+    use klamm_protocol::error::ErrorCode;
+    use klamm_protocol::id::BrokerId;
+    use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic};
 
     fn cluster(isr: &[i32], error_code: ErrorCode) -> MetadataResponse {
         let ids = |all: &[i32]| all.iter().map(|id| BrokerId(*id)).collect();

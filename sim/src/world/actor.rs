@@ -1,10 +1,10 @@
 //! The interface between simulated clients and a cluster: a client is a state machine with inputs, effects and a deadline.
 
-use klamm_core::client::io::Address;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{CallId, ConnId, CorrelationId};
-use klamm_core::protocol::{Request, Response, encode_response};
-use klamm_core::time::{Instant, Now};
+use klamm_protocol::address::Address;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{CallId, ConnId, CorrelationId};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::{Request, Response, encode_response};
 
 /// One client of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

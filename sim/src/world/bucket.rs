@@ -4,12 +4,12 @@
 use crate::plan::{SECOND, TieringKnobs, WrongBucket};
 use crate::random::Random as _;
 use bytes::Bytes;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::config::remote::RemoteTopicId;
-use klamm_core::id::{Offset, PartitionIndex};
-use klamm_core::remote::layout::PartitionDir;
-use klamm_core::remote::{Generation, Inspection, Manifest, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
-use klamm_core::rng::{self, Rng};
+use klamm_config::remote::RemoteTopicId;
+use klamm_log::remote::layout::PartitionDir;
+use klamm_log::remote::{Generation, Inspection, Manifest, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::{Offset, PartitionIndex};
+use klamm_protocol::rng::{self, Rng};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A client gives up after at most this.

@@ -5,8 +5,8 @@
 use crate::random::Random as _;
 use crate::world::actor::{self, ClientId};
 use crate::world::trace::Trace;
-use klamm_core::protocol::ApiKey;
-use klamm_core::rng::{self, Rng};
+use klamm_protocol::ApiKey;
+use klamm_protocol::rng::{self, Rng};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::hash::BuildHasherDefault;
@@ -231,7 +231,7 @@ impl Chance {
     /// As written; what is missing is as `usual`, by the first word of the matter's name, or drawn from the seed. What was decided can be asked for in
     /// the end.
     #[must_use]
-    pub fn of_tape(seed: u64, given: Decisions, usual: BTreeMap<String, u64>) -> Self {
+    pub(crate) fn of_tape(seed: u64, given: Decisions, usual: BTreeMap<String, u64>) -> Self {
         Self::new(seed, Some(given), usual, true)
     }
 
@@ -305,7 +305,7 @@ impl Lot {
     }
 
     /// How many of `all` the next one leaves: it is so many millionths of them.
-    pub fn part_of(&self, all: usize) -> usize {
+    pub(crate) fn part_of(&self, all: usize) -> usize {
         let millionths = self.chance.decide(self.matter, |rng| rng.random_range(0..=1_000_000));
         usize::try_from(all as u128 * u128::from(millionths.min(1_000_000)) / 1_000_000).expect("a part of them")
     }

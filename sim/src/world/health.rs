@@ -2,7 +2,7 @@
 
 use crate::plan::current::Fault;
 use crate::world::disk::Stall;
-use klamm_core::collections::SortedMap;
+use klamm_protocol::collections::SortedMap;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

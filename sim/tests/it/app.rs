@@ -1,7 +1,7 @@
 //! Applications as people write them, each once right and once with the usual mistake: a run shows the mistake, and lets the right one pass.
 //! They stand for how the tests of an application look: see `klamm_sim::app`.
 
-use klamm_core::client::share::Acknowledgement;
+use klamm_client::share::Acknowledgement;
 use klamm_sim::app::{Process, World, seeds};
 use klamm_sim::plan::current::Fault;
 use std::cell::{Cell, RefCell};

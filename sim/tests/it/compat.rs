@@ -5,7 +5,7 @@ mod flags;
 #[path = "../../../.ci/compat/json.rs"]
 mod json;
 
-use klamm_sim::tape::current::Tape;
+use klamm_sim::run::tape::current::Tape;
 
 const TAPES: [&str; 3] = [
     include_str!("../../../.ci/compat/0.1.0/tapes/torn-tail-kept.json"),

@@ -1,8 +1,8 @@
 //! Small worlds explored to the end, as far as a test has time for; `cargo sim explore` goes further.
 
-use klamm_sim::model::explore::{Count, End, Limits, Model, explore};
-use klamm_sim::model::partition::{self, PartitionModel};
-use klamm_sim::model::quorum::{self, QuorumModel};
+use klamm_explore::explore::{Count, End, Limits, Model, explore};
+use klamm_explore::partition::{self, PartitionModel};
+use klamm_explore::quorum::{self, QuorumModel};
 
 const LIMITS: Limits = Limits { states: 50_000, bytes: u64::MAX };
 
@@ -33,10 +33,9 @@ fn no_way_through_the_replication_of_two_records_leads_to_harm() {
     assert!(count.states > 100 && count.depth > 10, "{count:?}");
 }
 
-#[cfg(feature = "sim")]
 mod mutants {
     use super::*;
-    use klamm_core::probe::{Mutation, activate};
+    use klamm_protocol::probe::{Mutation, activate};
 
     /// How many steps lead to what the mutant breaks.
     fn depth(model: &impl Model, mutant: Mutation) -> Option<u32> {

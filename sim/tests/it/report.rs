@@ -1,11 +1,11 @@
 //! The report of a run: it changes nothing of the run, and holds what was found and how to run it again. How it looks, `.ci/browser` sees.
 
 use crate::nested;
-use klamm_sim::chance::Chance;
-use klamm_sim::outcome::Outcome;
 use klamm_sim::plan::current::Plan;
+use klamm_sim::report::outcome::Outcome;
 use klamm_sim::report::{self, Recorder, Sheet, Told};
 use klamm_sim::run;
+use klamm_sim::world::chance::Chance;
 use serde_json::Value;
 
 /// Where a cluster's partition is concerned that every run has.

@@ -1,8 +1,8 @@
 //! A bounded number of seeds on the mesh, in this process: the first of a sweep. Clean, of full size, and the same as in the optimised simulator.
 
 use crate::nested;
-use klamm_sim::outcome::Outcome;
 use klamm_sim::plan::current::Plan;
+use klamm_sim::report::outcome::Outcome;
 use std::collections::BTreeSet;
 
 /// How many seeds of a sweep are run here; `cargo sim sweep` is for more.

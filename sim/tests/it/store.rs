@@ -18,13 +18,13 @@ mod sealing;
 mod takeover;
 
 use full::Full;
-use klamm::store::contract;
-use klamm_core::id::{LogId, Offset};
-use klamm_core::passes;
-use klamm_core::store::StoreFault;
-use klamm_core::store::op::{StoreOp, Stored};
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{LogId, Offset};
+use klamm_protocol::passes;
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::contract;
 use pace::Slow;
 use rand::RngExt as _;
 
@@ -42,7 +42,9 @@ fn the_contract_holds_on_the_faulty_disk() {
     passes!("a snapshot below the log's start is passed over");
     for seed in 0..8 {
         let slow = Slow::new(seed);
-        slow.block_on(contract::suite(|name| Disk::new(Chance::of_seed(klamm_core::rng::stream(seed, name).random()), 1, 0, slow.pace())));
+        slow.block_on(contract::suite(|name| {
+            Disk::new(Chance::of_seed(klamm_protocol::rng::stream(seed, name).random()), 1, 0, slow.pace())
+        }));
     }
 }
 
@@ -74,11 +76,10 @@ fn cleaning_keeps_the_newest_of_each_key_whatever_crashes() {
 }
 
 /// Each guard of a cleaning, when it is taken away, is missed.
-#[cfg(feature = "sim")]
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn each_missing_guard_of_a_cleaning_is_noticed() {
-    use klamm_core::probe::{Mutation, activate};
+    use klamm_protocol::probe::{Mutation, activate};
     for mutant in [Mutation::TombstoneEarly, Mutation::SwapUnsure, Mutation::GapsNotedLate] {
         activate(Some(mutant));
         let caught = (0..400).find(|seed| std::panic::catch_unwind(|| clean::run(*seed, 0)).map_or(true, |outcome| outcome.is_err()));
@@ -106,10 +107,9 @@ fn a_restart_that_is_cut_short_leaves_the_old_log_or_the_new_one() {
 }
 
 /// Each guard that belongs to the store, when it is taken away, is missed.
-#[cfg(feature = "sim")]
 #[test]
 fn each_missing_guard_is_noticed() {
-    use klamm_core::probe::{Mutation, activate};
+    use klamm_protocol::probe::{Mutation, activate};
     for mutant in [
         Mutation::TornTailKept,
         Mutation::FsyncErrorIgnored,
@@ -125,10 +125,9 @@ fn each_missing_guard_is_noticed() {
     }
 }
 
-#[cfg(feature = "sim")]
 #[test]
 fn each_missing_guard_of_the_journal_is_noticed() {
-    use klamm_core::probe::{Mutation as M, activate};
+    use klamm_protocol::probe::{Mutation as M, activate};
     for mutant in
         [M::JournalNotSynced, M::JournalNotReplayed, M::JournalCheckpointEarly, M::JournalOutlivesTruncation, M::JournalReplaysCompacted]
     {

@@ -7,17 +7,14 @@ use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 
-/// The root files of all libraries and binaries, relative to the workspace.
-const ROOTS: [&str; 8] = [
-    "core/src/lib.rs",
-    "node/src/lib.rs",
-    "node/src/main.rs",
-    "sim/src/lib.rs",
-    "sim/src/main.rs",
-    "sim/spec/src/lib.rs",
-    "jepsen/src/lib.rs",
-    "jepsen/src/main.rs",
-];
+/// The root files of all crates, relative to the workspace.
+fn roots() -> Vec<String> {
+    let manifest = include_str!("../../../Cargo.toml");
+    let (_, rest) = manifest.split_once("members = [").expect("it is a workspace");
+    let (members, _) = rest.split_once(']').expect("the list ends");
+    let root = |member: &str| format!("{member}/src/{}.rs", if member == "jepsen" { "main" } else { "lib" });
+    members.split('"').skip(1).step_by(2).map(root).collect()
+}
 
 /// Parses the crate with this root file, relative to the workspace.
 fn workspace_crate(root: &str) -> Crate {
@@ -45,23 +42,24 @@ fn cycles(imports: &Imports) -> Vec<String> {
 
 #[test]
 fn top_level_modules_have_no_import_cycles() {
-    let in_crate = |root: &str| {
+    let in_crate = |root: &String| {
         let found = cycles(&workspace_crate(root).imports(&[]));
         found.into_iter().map(|cycle| format!("{root}: {cycle}")).collect::<Vec<_>>()
     };
-    let found: Vec<String> = ROOTS.into_iter().flat_map(in_crate).collect();
+    let found: Vec<String> = roots().iter().flat_map(in_crate).collect();
     assert!(found.is_empty(), "import cycles; move the shared items into a lower module and re-export them:\n{}", found.join("\n"));
 }
 
 #[test]
 fn the_modules_within_a_folder_of_the_node_have_no_import_cycles() {
-    let node = workspace_crate("node/src/lib.rs");
-    for folder in ["bootstrap", "monitoring", "network", "security", "server", "sys", "telemetry"] {
-        assert_eq!(cycles(&node.imports(&[folder])), [""; 0], "in node/src/{folder}");
+    for (root, folder) in
+        [("node/src/lib.rs", "monitoring"), ("node/server/src/lib.rs", "bootstrap"), ("node/server/src/lib.rs", "security")]
+    {
+        assert_eq!(cycles(&workspace_crate(root).imports(&[folder])), [""; 0], "in {folder}");
     }
 }
 
-/// The store's modules from the lowest layer to the highest, as in `node/src/store/mod.rs`.
+/// The store's modules from the lowest layer to the highest, as in `node/store/src/lib.rs`.
 const STORE_LAYERS: [&[&str]; 12] = [
     &["tasks", "options", "pacer"],
     &["completions", "queue", "permits"],
@@ -79,16 +77,16 @@ const STORE_LAYERS: [&[&str]; 12] = [
 
 #[test]
 fn store_components_import_only_lower_layers() {
-    let node = workspace_crate("node/src/lib.rs");
+    let store = workspace_crate("node/store/src/lib.rs");
     let layer = |module: &str| {
         let found = STORE_LAYERS.iter().position(|layer| layer.contains(&module));
-        found.unwrap_or_else(|| panic!("store::{module} is in no layer; add it here and to the table in node/src/store/mod.rs"))
+        found.unwrap_or_else(|| panic!("store::{module} is in no layer; add it here and to the table in node/store/src/lib.rs"))
     };
-    for (from, all) in &node.imports(&["store"]) {
+    for (from, all) in &store.imports(&[]) {
         let own = layer(from);
         let wrong: Vec<_> = all.iter().filter(|to| layer(to) >= own).collect();
         assert!(wrong.is_empty(), "store::{from} imports its own or a higher layer: {wrong:?}");
-        assert_eq!(cycles(&node.imports(&["store", from])), [""; 0], "in node/src/store/{from}");
+        assert_eq!(cycles(&store.imports(&[from])), [""; 0], "in node/store/src/{from}");
     }
 }
 

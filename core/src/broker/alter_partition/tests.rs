@@ -3,13 +3,13 @@ use crate::broker::context::CallOutcome;
 use crate::broker::fixture::{BROKER_EPOCH, Fixture, ME, PEER, T0, TOPIC, batch};
 use crate::broker::io::Unreachable;
 use crate::broker::replica::ReplicaEvent;
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, CallId, LeaderEpoch};
-use crate::invariant::tests::panics;
-use crate::partition::isr::Isr;
-use crate::partition::leader::Leader;
-use crate::protocol::Request;
-use crate::wire::api::alter_partition::{AlterPartitionResponse, PartitionResult, TopicResult};
+use klamm_log::partition::isr::Isr;
+use klamm_log::partition::leader::Leader;
+use klamm_protocol::Request;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch};
+use klamm_protocol::testing::panics;
+use klamm_protocol::wire::api::alter_partition::{AlterPartitionResponse, PartitionResult, TopicResult};
 
 /// Delivers the proposals, and returns the request that is then sent, with the ISR in it.
 fn sent(f: &mut Fixture, manager: &mut AlterPartitionManager) -> Option<(CallId, Vec<BrokerId>)> {

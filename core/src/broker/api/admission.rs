@@ -16,17 +16,17 @@ use super::throttling::Throttling;
 use super::versions::is_served_on_listener;
 use crate::broker::context::{Context, LOCAL};
 use crate::broker::metadata::MetadataManager;
-use crate::collections::SortedMap;
-use crate::config::Properties;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::ConnId;
-use crate::probe;
-use crate::protocol::{ApiKey, Request, Response};
-use crate::request::Token;
-use crate::security::Identity;
-use crate::time::{Instant, Throttle};
-use crate::wire::api::incremental_alter_configs::AlterableConfig;
+use klamm_config::Properties;
+use klamm_metadata::controller::Image;
+use klamm_metadata::security::Identity;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::ConnId;
+use klamm_protocol::probe;
+use klamm_protocol::request::Token;
+use klamm_protocol::time::{Instant, Throttle};
+use klamm_protocol::wire::api::incremental_alter_configs::AlterableConfig;
+use klamm_protocol::{ApiKey, Request, Response};
 
 /// Config changes or reassignments in one request (Kafka's `MAX_RECORDS_PER_USER_OP`).
 const CHANGES_MAX: usize = 10_000;

@@ -5,11 +5,12 @@
 use crate::broker::context::Context;
 use crate::broker::fetcher::ReplicaFetchers;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::Image;
-use crate::controller::image::{self, Registration};
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, ListenerId};
-use crate::partition::{PartitionId, Role};
+use klamm_log::partition::Role;
+use klamm_metadata::controller::Image;
+use klamm_metadata::controller::image::{self, Registration};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, ListenerId};
 use rand::RngExt as _;
 
 /// All operations on the cluster, as bits of Kafka's `AclOperation`. Without an authorizer all are allowed.
@@ -109,5 +110,9 @@ pub(crate) fn advertised_controller(cx: &mut Context, image: &Image, listener: O
 
 /// The error for a topic name that does not exist.
 pub(super) fn unknown_topic_error(name: &str) -> ErrorCode {
-    if crate::controller::name::validate(name).is_ok() { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION } else { ErrorCode::INVALID_TOPIC_EXCEPTION }
+    if klamm_protocol::topic::name::validate(name).is_ok() {
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+    } else {
+        ErrorCode::INVALID_TOPIC_EXCEPTION
+    }
 }

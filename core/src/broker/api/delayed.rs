@@ -1,11 +1,11 @@
 //! Requests that wait for something until a deadline (Kafka's purgatory).
 
 use crate::broker::context::{Context, Deadline};
-use crate::collections::{SortedMap, SortedSet};
-use crate::id::ConnId;
-use crate::mutant;
-use crate::request::Token;
-use crate::time::Instant;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::ConnId;
+use klamm_protocol::mutant;
+use klamm_protocol::request::Token;
+use klamm_protocol::time::Instant;
 use std::ops::{RangeBounds, RangeInclusive};
 use std::time::Duration;
 

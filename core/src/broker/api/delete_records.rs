@@ -5,15 +5,16 @@ use super::delayed::{Delayed, local_deadline};
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::ReplicaManager;
-use crate::controller::{Image, name};
-use crate::error::ErrorCode;
-use crate::id::{ConnId, Offset, PartitionIndex};
-use crate::partition::PartitionId;
-use crate::partition::leader::Leader;
-use crate::probe;
-use crate::request::Token;
-use crate::time::Instant;
-use crate::wire::api::delete_records::{
+use klamm_log::partition::leader::Leader;
+use klamm_metadata::controller::Image;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{ConnId, Offset, PartitionIndex};
+use klamm_protocol::probe;
+use klamm_protocol::request::Token;
+use klamm_protocol::time::Instant;
+use klamm_protocol::topic::name;
+use klamm_protocol::wire::api::delete_records::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
 

@@ -2,10 +2,10 @@
 
 use super::Origin;
 use super::cluster::{CLUSTER_OPERATIONS, ClusterView, Node};
-use crate::controller::image::ControllerRegistration;
-use crate::error::ErrorCode;
-use crate::id::BrokerId;
-use crate::wire::api::describe_cluster::{DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse};
+use klamm_metadata::controller::image::ControllerRegistration;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::wire::api::describe_cluster::{DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse};
 
 const ENDPOINT_BROKER: i8 = 1;
 const ENDPOINT_CONTROLLER: i8 = 2;

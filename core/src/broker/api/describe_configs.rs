@@ -3,15 +3,16 @@
 //! Follows Kafka's `ConfigHelper`. The output was compared with that of a Kafka 4.3.1 broker.
 
 use super::log_level::LogLevel;
-use crate::collections::{SortedMap, SortedSet};
-use crate::config::known::{self, Class};
-use crate::config::layers::Layers;
-use crate::config::topic::{self, TopicKey};
-use crate::config::{BrokerConfig, Key, Kind, Source, Synonym, broker, client_metrics, dynamic, group, remote, security};
-use crate::controller::image::{Resource, ResourceKind};
-use crate::controller::{Image, Refusal, name};
-use crate::error::ErrorCode;
-use crate::wire::api::describe_configs::{
+use klamm_config::known::{self, Class};
+use klamm_config::layers::Layers;
+use klamm_config::topic::{self, TopicKey};
+use klamm_config::{BrokerConfig, Key, Kind, Source, Synonym, broker, client_metrics, dynamic, group, remote, security};
+use klamm_metadata::controller::image::{Resource, ResourceKind};
+use klamm_metadata::controller::{Image, Refusal};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::topic::name;
+use klamm_protocol::wire::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
     DescribeConfigsSynonym,
 };
@@ -170,7 +171,7 @@ impl Configs<'_> {
         // Keys that are set but unused by klamm are listed too, because the operator configured them.
         let mut unused = SortedMap::new();
         let is_internal =
-            |name: &str| [broker::HIDDEN_PROPERTIES, broker::SEPARATE_METADATA_DIR, crate::config::limits::DETECTED_MEMORY].contains(&name);
+            |name: &str| [broker::HIDDEN_PROPERTIES, broker::SEPARATE_METADATA_DIR, klamm_config::limits::DETECTED_MEMORY].contains(&name);
         for (source, properties) in self.layers().each() {
             for (name, value) in properties.iter().filter(|(name, _)| broker::key(name).is_none() && !is_internal(name)) {
                 unused.entry(name).or_insert((value, source));

@@ -1,15 +1,15 @@
 //! `DescribeTopicPartitions`: topics sorted by name, with pagination (KIP-966).
 
 use super::cluster::{ClusterView, TOPIC_OPERATIONS, unknown_topic_error};
-use crate::collections::SortedSet;
-use crate::controller::image::{Partition, Topic};
-use crate::controller::name;
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, PartitionIndex, Uuid};
-use crate::partition::PartitionId;
-use crate::security::Identity;
-use crate::security::acl::{Operation, ResourceType};
-use crate::wire::api::describe_topic_partitions::{
+use klamm_metadata::controller::image::{Partition, Topic};
+use klamm_metadata::security::Identity;
+use klamm_metadata::security::acl::{Operation, ResourceType};
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
+use klamm_protocol::topic::name;
+use klamm_protocol::wire::api::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
 };

@@ -3,11 +3,12 @@
 
 use super::cluster::ClusterView;
 use crate::broker::coordination::{GroupRuntime, are_transactions_supported, share_state_partition, transaction_partition};
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, Uuid};
-use crate::partition::{OFFSETS_TOPIC, PartitionId, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
-use crate::wire::api::find_coordinator::{Coordinator as Found, FindCoordinatorRequest, FindCoordinatorResponse};
+use klamm_metadata::controller::Image;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, Uuid};
+use klamm_protocol::topic::name::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
+use klamm_protocol::wire::api::find_coordinator::{Coordinator as Found, FindCoordinatorRequest, FindCoordinatorResponse};
 
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;

@@ -4,12 +4,12 @@
 
 use super::cluster::{ClusterView, Node};
 use crate::broker::replica::METADATA;
-use crate::collections::SortedSet;
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
-use crate::partition::PartitionId;
-use crate::protocol::Response;
-use crate::wire::api::{fetch, produce, share_fetch};
+use klamm_protocol::Response;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
+use klamm_protocol::wire::api::{fetch, produce, share_fetch};
 
 /// Adds the current leaders and their addresses to a response about records.
 pub(crate) fn add(cluster: &ClusterView<'_>, response: &mut Response) {

@@ -5,21 +5,23 @@ use super::delayed::tokens_of;
 use super::max_timestamp::MaxTimestamp;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::replica::{CLEANED_TIMESTAMP, ReplicaManager, check_leader_epoch, search_deadline};
-use crate::collections::{SortedMap, SortedSet};
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{ConnId, LeaderEpoch, Offset, PartitionIndex, Ticket};
-use crate::partition::PartitionId;
-use crate::partition::leader::Leader;
-use crate::request::Token;
-use crate::store::StoreFault;
-use crate::store::op::Stored;
-use crate::time::{Instant, Timestamp};
-use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse};
-use crate::wire::api::offset_for_leader_epoch::{
+use klamm_log::partition::leader::Leader;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::Stored;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{ConnId, LeaderEpoch, Offset, PartitionIndex, Ticket};
+use klamm_protocol::request::Token;
+use klamm_protocol::time::{Instant, Timestamp};
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse,
+};
+use klamm_protocol::wire::api::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
-use crate::{mutant, probe};
+use klamm_protocol::{mutant, probe};
 
 // Timestamps with a special meaning.
 const LATEST: i64 = -1;

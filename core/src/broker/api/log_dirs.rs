@@ -4,15 +4,15 @@ use crate::broker::context::Context;
 use crate::broker::dir_health::DirHealthMonitor;
 use crate::broker::health_reports::HEALTH_TOPIC;
 use crate::broker::replica::{METADATA, ReplicaManager};
-use crate::collections::{SortedMap, SortedSet};
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{DirId, Offset, PartitionIndex};
-use crate::partition::Partition;
-use crate::wire::api::alter_replica_log_dirs::{
+use klamm_log::partition::Partition;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{DirId, Offset, PartitionIndex};
+use klamm_protocol::wire::api::alter_replica_log_dirs::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse,
 };
-use crate::wire::api::describe_log_dirs::{
+use klamm_protocol::wire::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic, KlammAlert,
     KlammTiers,
 };

@@ -9,15 +9,16 @@ use super::connections::{Connections, QueuedRequest};
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::ReplicaManager;
-use crate::collections::{SortedMap, SortedSet};
-use crate::controller::Image;
-use crate::id::{ConnId, Offset, PartitionIndex, Uuid};
-use crate::partition::{PartitionId, Role};
-use crate::protocol::Request;
-use crate::security::Identity;
-use crate::security::acl::{Operation, ResourceType};
-use crate::time::Instant;
-use crate::{mutant, probe};
+use klamm_log::partition::Role;
+use klamm_metadata::controller::Image;
+use klamm_metadata::security::Identity;
+use klamm_metadata::security::acl::{Operation, ResourceType};
+use klamm_protocol::Request;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{ConnId, Offset, PartitionIndex, Uuid};
+use klamm_protocol::time::Instant;
+use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 /// How long a request may wait, unless it has a longer timeout.

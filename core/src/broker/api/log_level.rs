@@ -1,11 +1,11 @@
 //! The log level as a config of type `BROKER_LOGGER` (KIP-412). klamm has one logger, `root`. A change is local to the node, and lasts until it restarts.
 
-use crate::controller::Refusal;
-use crate::controller::image::ResourceKind;
-use crate::error::ErrorCode;
-use crate::id::BrokerId;
-use crate::wire::api::describe_configs::DescribeConfigsResourceResult;
-use crate::wire::api::incremental_alter_configs::{
+use klamm_metadata::controller::Refusal;
+use klamm_metadata::controller::image::ResourceKind;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::wire::api::describe_configs::DescribeConfigsResourceResult;
+use klamm_protocol::wire::api::incremental_alter_configs::{
     AlterConfigsResource, AlterConfigsResourceResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 

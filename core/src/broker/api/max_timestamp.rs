@@ -3,8 +3,8 @@
 //! The first search, for the largest timestamp of the segments, normally finds it. If that record is below the log start offset, the timestamps
 //! under it are bisected.
 
-use crate::store::FoundTime;
-use crate::time::Timestamp;
+use klamm_log::store::FoundTime;
+use klamm_protocol::time::Timestamp;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MaxTimestamp {

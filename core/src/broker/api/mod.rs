@@ -41,12 +41,12 @@ use super::context::{Context, Deadline, earliest};
 use super::coordination::GroupRuntime;
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
-use crate::id::{ConnId, ListenerId};
-use crate::protocol::{ApiKey, Request};
-use crate::request::Token;
 use authentication::Sender;
 use authorization::{Access, may_commit_offsets};
 use connections::QueuedRequest;
+use klamm_protocol::id::{ConnId, ListenerId};
+use klamm_protocol::request::Token;
+use klamm_protocol::{ApiKey, Request};
 use std::net::SocketAddr;
 
 /// Who sent a request, and in which version.

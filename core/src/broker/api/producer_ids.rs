@@ -4,13 +4,13 @@
 
 use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers};
 use crate::broker::io::Lane;
-use crate::error::ErrorCode;
-use crate::id::ConnId;
-use crate::id::{CallId, ProducerEpoch, ProducerId};
-use crate::protocol::Response;
-use crate::request::Token;
-use crate::wire::api::allocate_producer_ids::AllocateProducerIdsRequest;
-use crate::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use klamm_protocol::Response;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::ConnId;
+use klamm_protocol::id::{CallId, ProducerEpoch, ProducerId};
+use klamm_protocol::request::Token;
+use klamm_protocol::wire::api::allocate_producer_ids::AllocateProducerIdsRequest;
+use klamm_protocol::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;

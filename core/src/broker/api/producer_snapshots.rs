@@ -1,10 +1,10 @@
 //! `FetchSnapshot` on a broker listener: a leader's producer state as of the offset at which a follower's log starts (docs/PROTOCOL.md).
 
 use crate::broker::replica::{ReplicaManager, check_leader_epoch};
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::log::producers::{COPIED_BYTES_MAX, Producers};
-use crate::wire::api::fetch_snapshot::{
+use klamm_log::log::producers::{COPIED_BYTES_MAX, Producers};
+use klamm_metadata::controller::Image;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::fetch_snapshot::{
     FetchSnapshotRequest, FetchSnapshotResponse, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshotResult,
 };
 

@@ -1,4 +1,4 @@
-//! Dispatches the admin APIs of ACLs, SCRAM credentials and quotas. They are planned in `crate::controller::security`.
+//! Dispatches the admin APIs of ACLs, SCRAM credentials and quotas. They are planned in `klamm_metadata::controller::security`.
 
 use super::Origin;
 use super::errors::error_response;
@@ -6,11 +6,11 @@ use crate::broker::context::Context;
 use crate::broker::controller::QuorumController;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::security::{Planned, acls, check_support};
-use crate::controller::{Image, Planner, Refusal};
-use crate::error::ErrorCode;
-use crate::protocol::Request;
-use crate::wire::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
+use klamm_metadata::controller::security::{Planned, acls, check_support};
+use klamm_metadata::controller::{Image, Planner, Refusal};
+use klamm_protocol::Request;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
 
 pub(crate) fn describe_acls(cx: &Context, image: &Image, body: &DescribeAclsRequest) -> DescribeAclsResponse {
     if cx.authorizer().is_enabled() {

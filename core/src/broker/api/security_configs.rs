@@ -6,19 +6,19 @@ use super::connections::QueuedRequest;
 use super::errors::{Rejected, standard_message};
 use crate::broker::context::{Context, SecurityEvent};
 use crate::broker::metadata::MetadataManager;
-use crate::collections::SortedMap;
-use crate::config::{Properties, dynamic, security};
-use crate::controller::Refusal;
-use crate::controller::alter_configs::{altered, replaced};
-use crate::controller::image::{Resource, ResourceKind};
-use crate::error::ErrorCode;
-use crate::id::ConnId;
-use crate::protocol::Request;
-use crate::request::Token;
-use crate::security::acl::Operation;
-use crate::security::{Identity, Secret};
-use crate::wire::api::alter_configs::AlterConfigsRequest;
-use crate::wire::api::incremental_alter_configs::IncrementalAlterConfigsRequest;
+use klamm_config::{Properties, dynamic, security};
+use klamm_metadata::controller::Refusal;
+use klamm_metadata::controller::alter_configs::{altered, replaced};
+use klamm_metadata::controller::image::{Resource, ResourceKind};
+use klamm_metadata::security::acl::Operation;
+use klamm_metadata::security::{Identity, Secret};
+use klamm_protocol::Request;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::ConnId;
+use klamm_protocol::request::Token;
+use klamm_protocol::wire::api::alter_configs::AlterConfigsRequest;
+use klamm_protocol::wire::api::incremental_alter_configs::IncrementalAlterConfigsRequest;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SecurityConfigs {

@@ -5,14 +5,14 @@
 use super::authentication::Sender;
 use crate::broker::context::{CallOutcome, Calls, Context};
 use crate::broker::io::Lane;
-use crate::collections::SortedMap;
-use crate::controller::image::Image;
-use crate::error::ErrorCode;
-use crate::id::{CallId, CorrelationId};
-use crate::protocol::{ApiKey, RequestHeader, Response, decode_response, encode_request};
-use crate::security::acl::{CLUSTER_NAME, Operation, ResourceType};
-use crate::security::{Authorizer, Identity};
-use crate::wire::api::create_topics::{CreatableTopic, CreatableTopicResult, CreateTopicsRequest};
+use klamm_metadata::controller::image::Image;
+use klamm_metadata::security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use klamm_metadata::security::{Authorizer, Identity};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{CallId, CorrelationId};
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicResult, CreateTopicsRequest};
+use klamm_protocol::{ApiKey, RequestHeader, Response, decode_response, encode_request};
 
 /// Every supported controller has this version of `CreateTopics`.
 const VERSION: i16 = 7;

@@ -8,17 +8,18 @@ use super::cluster::{CLUSTER_OPERATIONS, ClusterView, Node, TOPIC_OPERATIONS, un
 use super::delayed::Delayed;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::fetcher::ReplicaFetchers;
-use crate::collections::SortedSet;
-use crate::controller::image::{self, Topic};
-use crate::controller::{Image, name};
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, ConnId, PartitionIndex, Uuid};
-use crate::partition::PartitionId;
-use crate::security::Identity;
-use crate::wire::api::metadata::{
+use klamm_metadata::controller::Image;
+use klamm_metadata::controller::image::{self, Topic};
+use klamm_metadata::security::Identity;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, ConnId, PartitionIndex, Uuid};
+use klamm_protocol::topic::name;
+use klamm_protocol::wire::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use crate::{mutant, probe};
+use klamm_protocol::{mutant, probe};
 use std::collections::VecDeque;
 use std::time::Duration;
 

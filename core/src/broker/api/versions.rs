@@ -3,19 +3,13 @@
 use super::Origin;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
-use crate::config::quorum::KRAFT_VERSIONS;
-use crate::controller::features::{KRAFT_FEATURE, SUPPORTED};
-use crate::error::ErrorCode;
-use crate::protocol::ApiKey;
-use crate::wire::api::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey};
-
-/// The response to an `ApiVersions` request of an unsupported version. It lists only the range that the client needs to retry.
-///
-/// Must be encoded as version 0 (KIP-511). The connection stays open.
-#[must_use]
-pub fn unsupported_api_versions() -> ApiVersionsResponse {
-    ApiVersionsResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, api_keys: vec![range(ApiKey::ApiVersions)], ..Default::default() }
-}
+use klamm_config::quorum::KRAFT_VERSIONS;
+use klamm_metadata::controller::features::{KRAFT_FEATURE, SUPPORTED};
+use klamm_protocol::ApiKey;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::api_versions::{
+    ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
+};
 
 pub(crate) fn describe(cx: &Context, metadata: &MetadataManager, origin: Origin, body: &ApiVersionsRequest) -> ApiVersionsResponse {
     if origin.version >= 3 && !(is_valid_software_name(&body.client_software_name) && is_valid_software_name(&body.client_software_version))
@@ -146,6 +140,5 @@ mod tests {
     fn produce_is_listed_from_version_0() {
         assert_eq!(range(ApiKey::Produce).min_version, 0);
         assert_eq!(range(ApiKey::Fetch).min_version, 4);
-        assert_eq!(unsupported_api_versions().api_keys, vec![range(ApiKey::ApiVersions)]);
     }
 }

@@ -1,7 +1,7 @@
 //! Conditions in which this node holds back a destructive action, or an operator has to act. `klamm cluster health` and the metrics show them.
 
 use super::Context;
-use crate::collections::SortedMap;
+use klamm_protocol::collections::SortedMap;
 
 /// A kind of condition. A node has at most one message for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

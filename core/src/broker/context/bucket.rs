@@ -2,10 +2,10 @@
 
 use super::Context;
 use crate::broker::Effect;
-use crate::config::remote::URL;
-use crate::id::Ticket;
-use crate::remote::{Generation, RemoteOp};
-use crate::time::Throttle;
+use klamm_config::remote::URL;
+use klamm_log::remote::{Generation, RemoteOp};
+use klamm_protocol::id::Ticket;
+use klamm_protocol::time::Throttle;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bucket {

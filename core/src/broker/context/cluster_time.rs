@@ -3,14 +3,13 @@
 //! It is a range. Things are stamped with its upper end and expire by its lower end, so doubt only delays expiry.
 //! A clock is kept as its offset from this node's monotonic clock, in milliseconds.
 
-use crate::collections::SortedMap;
-use crate::id::BrokerId;
-use crate::time::{Instant, Now, Timestamp};
-use crate::{mutant, probe};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::time::CLOCK_TOLERANCE_MS;
+use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
-/// Clocks that differ by no more than this agree.
-pub const CLOCK_TOLERANCE_MS: i64 = 60_000;
 /// A smaller lead of the cluster's time over this node's clock is an error of measurement.
 const JITTER_MS: i64 = 100;
 /// How long a reading of another node's clock can confirm the time.

@@ -2,9 +2,9 @@
 //!
 //! A *wait* lasts while operations of one kind are outstanding and none of them completes. So a long queue on a disk that makes progress is no wait.
 
-use crate::collections::SortedMap;
-use crate::id::{DirId, Ticket};
-use crate::time::Instant;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{DirId, Ticket};
+use klamm_protocol::time::Instant;
 use std::time::Duration;
 
 /// How often the directories are checked while one has outstanding writes or is not healthy.

@@ -2,10 +2,10 @@
 
 use super::{Context, Phase, Write};
 use crate::broker::Effect;
-use crate::collections::{SortedMap, SortedSet};
-use crate::id::{DirId, LogId, Ticket};
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::{DirId, LogId, Ticket};
 
 pub(crate) type StoreOutcome = Result<Stored, StoreFault>;
 

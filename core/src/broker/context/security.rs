@@ -1,10 +1,10 @@
 //! What the broker tells a driver about authentication and authorization, and the rate limit of the audit log.
 
 use super::Context;
-use crate::id::{ConnId, ListenerId};
-use crate::security::acl::{Operation, ResourceType};
-use crate::security::{Authorizer, Identity, Secret};
-use crate::time::Instant;
+use klamm_metadata::security::acl::{Operation, ResourceType};
+use klamm_metadata::security::{Authorizer, Identity, Secret};
+use klamm_protocol::id::{ConnId, ListenerId};
+use klamm_protocol::time::Instant;
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -68,7 +68,7 @@ pub enum SecurityEvent {
     ValidateConfigs {
         /// The connection, which waits for the outcome.
         conn: ConnId,
-        /// All of its configs that would then [affect access](crate::config::security::affects_access).
+        /// All of its configs that would then [affect access](klamm_config::security::affects_access).
         configs: BTreeMap<String, Secret>,
     },
 }

@@ -1,7 +1,7 @@
 //! The status of this process in the cluster. The lifecycle component changes it; all others read it.
 
-use crate::id::Uuid;
-use crate::mutant;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::mutant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Phase {

@@ -2,10 +2,10 @@ use super::{CONTROL_TIMEOUT, Calls, Operations, TimerKind, Timers, earliest};
 use crate::broker::Effect;
 use crate::broker::fixture::{CONTROLLER, Fixture, ME, PEER, address, at_ms};
 use crate::broker::io::{Lane, Peer};
-use crate::id::{BrokerId, CallId, DirId, LogId};
-use crate::passes;
-use crate::store::op::StoreOp;
-use crate::wire::api::api_versions::ApiVersionsRequest;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::id::{BrokerId, CallId, DirId, LogId};
+use klamm_protocol::passes;
+use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

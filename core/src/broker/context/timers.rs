@@ -1,8 +1,8 @@
 //! A component's timers.
 
 use super::Context;
-use crate::collections::SortedSet;
-use crate::time::Instant;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::time::Instant;
 use std::time::Duration;
 
 /// When the next timer expires, and a description of it for traces.

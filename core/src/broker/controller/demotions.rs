@@ -1,15 +1,15 @@
-//! Takes the brokers' reports about their log directories and unreachable leaders, and applies them to the ISRs. The decisions are in `crate::controller::Demotions`.
+//! Takes the brokers' reports about their log directories and unreachable leaders, and applies them to the ISRs. The decisions are in `klamm_metadata::controller::Demotions`.
 
 use super::QuorumController;
 use crate::broker::context::Context;
 use crate::broker::health_reports;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::{Demoted, HealthReport, Plan};
-use crate::request::Token;
-use crate::wire::api::alter_partition::AlterPartitionRequest;
-use crate::wire::api::vote::VoteResponse;
-use crate::{mutant, probe};
+use klamm_metadata::controller::{Demoted, HealthReport, Plan};
+use klamm_protocol::request::Token;
+use klamm_protocol::wire::api::alter_partition::AlterPartitionRequest;
+use klamm_protocol::wire::api::vote::VoteResponse;
+use klamm_protocol::{mutant, probe};
 
 impl QuorumController {
     /// The response does not wait for the commit. The broker's next report gets the new leaders.

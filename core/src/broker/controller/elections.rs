@@ -6,10 +6,10 @@ use crate::broker::config::period;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::{LogEnd, Plan, Record};
-use crate::request::Token;
-use crate::wire::api::vote::VoteResponse;
-use crate::{mutant, probe};
+use klamm_metadata::controller::{LogEnd, Plan, Record};
+use klamm_protocol::request::Token;
+use klamm_protocol::wire::api::vote::VoteResponse;
+use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 /// The delay before the next batch, if one proposal could not hold all elections.

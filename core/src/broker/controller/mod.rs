@@ -1,7 +1,7 @@
 //! `QuorumController`: what only the active controller does. It proposes metadata records, responds once they are committed and applied, tracks broker
 //! sessions, and runs automatic leader elections.
 //!
-//! Which records a request needs is decided by the planners in `crate::controller`.
+//! Which records a request needs is decided by the planners in `klamm_metadata::controller`.
 
 mod demotions;
 mod elections;
@@ -13,16 +13,16 @@ pub(crate) use handovers::PlannedChange;
 use super::context::{Calls, Context, Deadline, Phase, TimerKind, Timers};
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
-use crate::collections::{SortedMap, SortedSet};
-use crate::controller::image::ResourceKind;
-use crate::controller::{Change, CommitId, Demotions, Entry, LogEnds, Plan, Planner};
-use crate::id::ConnId;
-use crate::id::{BrokerId, LeaderEpoch};
-use crate::partition::PartitionId;
-use crate::probe;
-use crate::protocol::{ApiKey, Response};
-use crate::quorum::{Quorum, State};
-use crate::request::Token;
+use klamm_metadata::controller::image::ResourceKind;
+use klamm_metadata::controller::{Change, CommitId, Demotions, Entry, LogEnds, Plan, Planner};
+use klamm_metadata::quorum::{Quorum, State};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::ConnId;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch};
+use klamm_protocol::probe;
+use klamm_protocol::request::Token;
+use klamm_protocol::{ApiKey, Response};
 use std::collections::VecDeque;
 use std::time::Duration;
 

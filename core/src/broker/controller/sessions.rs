@@ -9,14 +9,14 @@ use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Context, LOCAL, broke
 use crate::broker::io::{Lane, Unreachable};
 use crate::broker::metadata::{FETCH_WAIT_MAX, MetadataManager};
 use crate::broker::replica::ReplicaManager;
-use crate::collections::SortedMap;
-use crate::controller::{Image, Liveness, Plan};
-use crate::id::{BrokerId, CallId, ConnId};
-use crate::request::Token;
-use crate::wire::api::api_versions::ApiVersionsRequest;
-use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
-use crate::wire::api::broker_registration::BrokerRegistrationRequest;
-use crate::{mutant, probe};
+use klamm_metadata::controller::{Image, Liveness, Plan};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{BrokerId, CallId, ConnId};
+use klamm_protocol::request::Token;
+use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
+use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
+use klamm_protocol::wire::api::broker_registration::BrokerRegistrationRequest;
+use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 /// The delay before the next probe of a broker that accepted the connection and closed it. An exiting process does that.

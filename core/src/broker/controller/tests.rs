@@ -2,12 +2,12 @@ use super::{ControllerEvent, QuorumController};
 use crate::broker::fixture::{BROKER_EPOCH, Fixture, ME, PEER, T0, partition, registration, token, topic};
 use crate::broker::io::Unreachable;
 use crate::broker::metadata::{MetadataEvent, MetadataManager};
-use crate::controller::{Plan, Record};
-use crate::id::{ConnId, Uuid};
-use crate::protocol::{ApiKey, Response};
-use crate::wire::api::alter_partition::AlterPartitionResponse;
-use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
-use crate::wire::api::create_topics::CreateTopicsResponse;
+use klamm_metadata::controller::{Plan, Record};
+use klamm_protocol::id::{ConnId, Uuid};
+use klamm_protocol::wire::api::alter_partition::AlterPartitionResponse;
+use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
+use klamm_protocol::wire::api::create_topics::CreateTopicsResponse;
+use klamm_protocol::{ApiKey, Response};
 
 struct Test {
     f: Fixture,

@@ -1,26 +1,25 @@
-//! The group coordinator (`crate::coordinator`) on the runtime, with `__consumer_offsets` as its topic.
+//! The group coordinator (`klamm_coordinator::groups`) on the runtime, with `__consumer_offsets` as its topic.
 
-use super::{CoordinatorRuntime, StateMachine, partition_count};
+use super::{CoordinatorRuntime, StateMachine};
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::ReplicaManager;
-use crate::config::{BrokerConfig, Properties};
-use crate::controller::image::{Resource, ResourceKind};
-use crate::controller::{Change, Image};
-use crate::coordinator::consumer::Assignor;
-use crate::coordinator::decision::Decision;
-use crate::coordinator::{Caller, Client, Coordinator, GroupConfig, Mark, ShareTask, Topics};
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, Offset, PartitionIndex, Uuid};
-use crate::partition::{OFFSETS_TOPIC, PartitionId};
-use crate::protocol::{Request, RequestHeader};
-use crate::request::Token;
-use crate::security::acl::{Operation, ResourceType};
-use crate::security::{Authorizer, Identity};
-use crate::time::Now;
-use crate::wire::api::consumer_group_describe::{ConsumerGroupDescribeResponse, DescribedGroup};
-use crate::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
-use crate::wire::batch::Batch;
+use klamm_config::Properties;
+use klamm_coordinator::groups::decision::Decision;
+use klamm_coordinator::groups::{Caller, Client, Coordinator, GroupConfig, Mark, ShareTask, Topics};
+use klamm_metadata::controller::{Change, Image};
+use klamm_metadata::security::acl::{Operation, ResourceType};
+use klamm_metadata::security::{Authorizer, Identity};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_protocol::request::Token;
+use klamm_protocol::time::Now;
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::api::consumer_group_describe::{ConsumerGroupDescribeResponse, DescribedGroup};
+use klamm_protocol::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::{Request, RequestHeader};
 use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -104,7 +103,7 @@ impl GroupRuntime {
     /// The broker that coordinates a group. This broker names itself only once it has begun to load the group's partition.
     pub(crate) fn coordinator_of(&mut self, cx: &Context, image: &Image, replicas: &ReplicaManager, group: &str) -> Option<BrokerId> {
         let topic = image.topic(OFFSETS_TOPIC)?;
-        self.coordinator.set_partitions(partition_count(topic));
+        self.coordinator.set_partitions(topic.partition_count());
         let id = PartitionId { topic: topic.id, index: self.coordinator.partition_of(group) };
         replicas
             .current_leader(id, image.partition(id)?)
@@ -169,54 +168,6 @@ impl StateMachine for Coordinator {
 
     fn tick(&mut self, now: Now, image: &Image) {
         Coordinator::tick(self, now, image);
-    }
-}
-
-impl GroupConfig {
-    /// The group settings of a broker's configuration.
-    #[must_use]
-    pub fn of(config: &BrokerConfig) -> Self {
-        let size = |size: i32| usize::try_from(size).unwrap_or(0);
-        Self {
-            partitions: config.offsets_partitions,
-            initial_delay: ms(config.group_initial_rebalance_delay_ms.into()),
-            max_size: size(config.group_max_size),
-            consumer_session: ms(config.consumer_groups.pace.session_ms.into()),
-            consumer_heartbeat_ms: config.consumer_groups.pace.heartbeat_ms,
-            consumer_least: config.consumer_groups.least,
-            consumer_most: config.consumer_groups.most,
-            migration: config.consumer_groups.migration,
-            consumer_max_size: size(config.consumer_groups.max_size),
-            assignors: config.consumer_groups.assignors.iter().filter_map(|name| Assignor::named(name)).collect(),
-            session_min_ms: config.group_min_session_ms,
-            session_max_ms: config.group_max_session_ms,
-            metadata_max: size(config.offset_metadata_max_bytes),
-            retention: ms(config.offsets_retention_ms),
-            retention_check: ms(config.offsets_retention_check_ms),
-            ..Self::default()
-        }
-    }
-}
-
-impl Topics for Image {
-    fn by_name(&self, name: &str) -> Option<(Uuid, i32)> {
-        self.topic(name).map(|topic| (topic.id, partition_count(topic)))
-    }
-
-    fn set_for(&self, group: &str) -> &Properties {
-        self.properties(&Resource { kind: ResourceKind::Group, name: group.to_owned() })
-    }
-
-    fn by_id(&self, id: Uuid) -> Option<(&str, i32)> {
-        self.topic_by_id(id).map(|topic| (&*topic.name, partition_count(topic)))
-    }
-
-    fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
-        Box::new(self.topics().map(|topic| &*topic.name))
-    }
-
-    fn permissions_version(&self) -> u64 {
-        self.security().acls().fingerprint()
     }
 }
 

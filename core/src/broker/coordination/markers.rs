@@ -4,14 +4,14 @@
 
 use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers, broker_peer};
 use crate::broker::io::Lane;
-use crate::collections::SortedMap;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, CallId, LeaderEpoch, PartitionIndex};
-use crate::protocol::Response;
-use crate::transaction::Decided;
-use crate::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
-use crate::{mutant, probe};
+use klamm_coordinator::transaction::Decided;
+use klamm_metadata::controller::Image;
+use klamm_protocol::Response;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch, PartitionIndex};
+use klamm_protocol::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
+use klamm_protocol::{mutant, probe};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

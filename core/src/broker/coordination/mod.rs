@@ -17,17 +17,17 @@ pub(crate) use transactions::{TransactionRuntime, are_transactions_supported, is
 
 use super::context::{Context, Deadline, Operations, StoreOutcome, TimerKind, Timers};
 use super::replica::{Leadership, ReplicaManager};
-use crate::controller::Image;
-use crate::controller::image::Topic;
-use crate::coordinator::Mark;
-use crate::coordinator::decision::Decision;
-use crate::id::{Offset, PartitionIndex, Ticket};
-use crate::partition::{Partition, PartitionId};
-use crate::probe;
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
-use crate::time::Now;
-use crate::wire::batch::Batch;
+use klamm_coordinator::groups::Mark;
+use klamm_coordinator::groups::decision::Decision;
+use klamm_log::partition::Partition;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, PartitionIndex, Ticket};
+use klamm_protocol::probe;
+use klamm_protocol::time::Now;
+use klamm_protocol::wire::batch::Batch;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -146,7 +146,7 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
         if leader.log.written() < leader.log.end() {
             return probe!("a coordinator waits for its own writes before it loads");
         }
-        self.coordinator.load(cx.clock(), id.index, partition_count(topic), leader.log.start()..leader.log.end(), leader.high());
+        self.coordinator.load(cx.clock(), id.index, topic.partition_count(), leader.log.start()..leader.log.end(), leader.high());
     }
 
     /// Whether the coordinator is replaying this partition.
@@ -217,10 +217,6 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
             self.run(cx, image, replicas, |coordinator, now| coordinator.tick(now, image));
         }
     }
-}
-
-fn partition_count(topic: &Topic) -> i32 {
-    i32::try_from(topic.partitions.len()).expect("partition indexes have 32 bits")
 }
 
 #[cfg(test)]

@@ -1,25 +1,26 @@
-//! The share coordinator (`crate::share`) on the runtime, with `__share_group_state` as its topic.
+//! The share coordinator (`klamm_coordinator::share`) on the runtime, with `__share_group_state` as its topic.
 
-use super::{CoordinatorRuntime, StateMachine, partition_count};
+use super::{CoordinatorRuntime, StateMachine};
 use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::ReplicaManager;
-use crate::controller::Image;
-use crate::coordinator::decision::Decision;
-use crate::coordinator::{Mark, partition_for};
-use crate::id::{Offset, PartitionIndex};
-use crate::partition::{PartitionId, SHARE_STATE_TOPIC};
-use crate::protocol::Request;
-use crate::request::Token;
-use crate::share::{ShareCoordinator, protocol};
-use crate::time::Now;
-use crate::wire::batch::Batch;
+use klamm_coordinator::groups::decision::Decision;
+use klamm_coordinator::groups::{Mark, partition_for};
+use klamm_coordinator::share::{ShareCoordinator, protocol};
+use klamm_metadata::controller::Image;
+use klamm_protocol::Request;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, PartitionIndex};
+use klamm_protocol::request::Token;
+use klamm_protocol::time::Now;
+use klamm_protocol::topic::name::SHARE_STATE_TOPIC;
+use klamm_protocol::wire::batch::Batch;
 use std::ops::Range;
 
 pub(crate) type ShareRuntime = CoordinatorRuntime<ShareCoordinator>;
 
 /// The partition of `__share_group_state` that holds the share partition with this key.
 pub(crate) fn share_state_partition(image: &Image, key: &str) -> Option<PartitionId> {
-    image.topic(SHARE_STATE_TOPIC).map(|topic| PartitionId { topic: topic.id, index: partition_for(key, partition_count(topic)) })
+    image.topic(SHARE_STATE_TOPIC).map(|topic| PartitionId { topic: topic.id, index: partition_for(key, topic.partition_count()) })
 }
 
 impl ShareRuntime {

@@ -1,17 +1,18 @@
-//! The transaction coordinator (`crate::transaction`) on the runtime, with `__transaction_state` as its topic.
+//! The transaction coordinator (`klamm_coordinator::transaction`) on the runtime, with `__transaction_state` as its topic.
 
-use super::{CoordinatorRuntime, StateMachine, partition_count};
+use super::{CoordinatorRuntime, StateMachine};
 use crate::broker::context::{Context, Deadline};
-use crate::controller::features::TRANSACTION_FEATURE;
-use crate::controller::{Image, is_kafka};
-use crate::coordinator::decision::Decision;
-use crate::coordinator::{Mark, partition_for};
-use crate::id::{Offset, PartitionIndex, ProducerId};
-use crate::mutant;
-use crate::partition::{PartitionId, TRANSACTIONS_TOPIC};
-use crate::time::Now;
-use crate::transaction::{Config, Event, TransactionCoordinator};
-use crate::wire::batch::Batch;
+use klamm_coordinator::groups::decision::Decision;
+use klamm_coordinator::groups::{Mark, partition_for};
+use klamm_coordinator::transaction::{Config, Event, TransactionCoordinator};
+use klamm_metadata::controller::{Image, is_kafka};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, PartitionIndex, ProducerId};
+use klamm_protocol::mutant;
+use klamm_protocol::time::Now;
+use klamm_protocol::topic::name::TRANSACTIONS_TOPIC;
+use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;
+use klamm_protocol::wire::batch::Batch;
 use std::ops::Range;
 
 pub(crate) type TransactionRuntime = CoordinatorRuntime<TransactionCoordinator>;
@@ -29,7 +30,7 @@ pub(crate) fn is_transaction_v2(image: &Image) -> bool {
 
 /// The partition of `__transaction_state` that holds a transactional id.
 pub(crate) fn transaction_partition(image: &Image, id: &str) -> Option<PartitionId> {
-    image.topic(TRANSACTIONS_TOPIC).map(|topic| PartitionId { topic: topic.id, index: partition_for(id, partition_count(topic)) })
+    image.topic(TRANSACTIONS_TOPIC).map(|topic| PartitionId { topic: topic.id, index: partition_for(id, topic.partition_count()) })
 }
 
 impl TransactionRuntime {

@@ -7,14 +7,14 @@
 
 use crate::broker::context::Context;
 use crate::broker::replica::{ReplicaManager, is_metadata_current};
-use crate::collections::SortedSet;
-use crate::controller::Image;
-use crate::id::{Offset, ProducerId};
-use crate::log::Log;
-use crate::partition::PartitionId;
-use crate::wire::api::fetch::PartitionData;
-use crate::wire::batch::{Batch, BatchHeader};
-use crate::{mutant, probe};
+use klamm_log::log::Log;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, ProducerId};
+use klamm_protocol::wire::api::fetch::PartitionData;
+use klamm_protocol::wire::batch::{Batch, BatchHeader};
+use klamm_protocol::{mutant, probe};
 
 /// What a follower does with fetched batches.
 pub(super) enum Step {

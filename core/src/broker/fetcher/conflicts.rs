@@ -8,14 +8,14 @@ use crate::broker::context::{Alert, Context};
 use crate::broker::io::Lane;
 use crate::broker::log_ends::{self, REPORTS_MAX};
 use crate::broker::replica::ReplicaManager;
-use crate::collections::SortedMap;
-use crate::controller::features::LOG_CONFLICTS;
-use crate::controller::{Conflict, Image, LogEnd};
-use crate::id::{BrokerId, LeaderEpoch, Offset};
-use crate::partition::PartitionId;
-use crate::partition::follower::Follower;
-use crate::probe;
-use crate::time::Instant;
+use klamm_log::partition::follower::Follower;
+use klamm_metadata::controller::features::LOG_CONFLICTS;
+use klamm_metadata::controller::{Conflict, Image, LogEnd};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_protocol::probe;
+use klamm_protocol::time::Instant;
 use std::time::Duration;
 
 /// Reports are repeated, because the controller keeps them in memory only.

@@ -9,12 +9,12 @@ use super::{Call, Fetcher, ReplicaFetchers, timeout};
 use crate::broker::context::{Context, broker_peer};
 use crate::broker::io::Lane;
 use crate::broker::replica::{LogBound, ReplicaManager};
-use crate::collections::{SortedMap, SortedSet};
-use crate::controller::{Conflict, Image};
-use crate::id::{BrokerId, LeaderEpoch, Offset};
-use crate::partition::PartitionId;
-use crate::partition::follower::Astray;
-use crate::probe;
+use klamm_log::partition::follower::Astray;
+use klamm_metadata::controller::{Conflict, Image};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_protocol::probe;
 
 /// The partitions of one leader whose fetch offset is out of range. They are not fetched meanwhile.
 #[derive(Clone, Debug, Default)]

@@ -6,16 +6,16 @@
 use super::{Fetcher, ReplicaFetchers};
 use crate::broker::context::{CallOutcome, Context};
 use crate::broker::replica::ReplicaManager;
-use crate::collections::SortedSet;
-use crate::controller::Image;
-use crate::controller::features::PRODUCER_SNAPSHOTS;
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, LeaderEpoch};
-use crate::log::producers::{COPIED_BYTES_MAX, Producers};
-use crate::partition::PartitionId;
-use crate::probe;
-use crate::protocol::Response;
-use crate::wire::api::fetch_snapshot::{
+use klamm_log::log::producers::{COPIED_BYTES_MAX, Producers};
+use klamm_metadata::controller::Image;
+use klamm_metadata::controller::features::PRODUCER_SNAPSHOTS;
+use klamm_protocol::Response;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch};
+use klamm_protocol::probe;
+use klamm_protocol::wire::api::fetch_snapshot::{
     FetchSnapshotRequest, FetchSnapshotResponse, PartitionSnapshot, PartitionSnapshotResult, SnapshotId, TopicSnapshot,
 };
 

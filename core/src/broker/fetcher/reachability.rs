@@ -6,11 +6,11 @@ use super::{Call, ReplicaFetchers, timeout};
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Phase, broker_peer};
 use crate::broker::io::Lane;
-use crate::controller::Image;
-use crate::id::BrokerId;
-use crate::probe;
-use crate::time::Instant;
-use crate::wire::api::fetch::{FetchRequest, ReplicaState};
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::probe;
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::fetch::{FetchRequest, ReplicaState};
 
 const TIMEOUT_KEY: &str = "replica.fetch.unreachable.timeout.ms";
 

@@ -5,12 +5,12 @@ use super::{Call, Fetcher, Position, ReplicaFetchers, is_out_of_space, timeout};
 use crate::broker::context::{Context, Phase, broker_peer};
 use crate::broker::io::Lane;
 use crate::broker::replica::ReplicaManager;
-use crate::collections::SortedMap;
-use crate::controller::Image;
-use crate::id::{BrokerId, LeaderEpoch, Uuid};
-use crate::partition::PartitionId;
-use crate::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
-use crate::{mutant, probe};
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Uuid};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
+use klamm_protocol::{mutant, probe};
 
 /// The maximum wait of a fetch that leaves out a partition which will be needed soon. That partition has to wait as long.
 const SHORT_WAIT_MS: i32 = 10;

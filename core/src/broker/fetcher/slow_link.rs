@@ -4,10 +4,10 @@
 
 use super::{Call, ReplicaFetchers};
 use crate::broker::context::Context;
-use crate::controller::Image;
-use crate::id::CallId;
-use crate::probe;
-use crate::time::Instant;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::CallId;
+use klamm_protocol::probe;
+use klamm_protocol::time::Instant;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct SlowLink {

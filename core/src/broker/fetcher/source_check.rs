@@ -5,12 +5,12 @@
 use super::ReplicaFetchers;
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, Offset};
-use crate::partition::PartitionId;
-use crate::wire::batch::Batch;
-use crate::{mutant, probe};
+use klamm_metadata::controller::Image;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::{mutant, probe};
 
 /// So many failed reads of one offset are not a transient I/O error.
 const FAILURES_MAX: u32 = 10;

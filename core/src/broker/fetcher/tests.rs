@@ -8,20 +8,20 @@ use crate::broker::fixture::{
 };
 use crate::broker::io::{Fetched, Unreachable};
 use crate::broker::replica::ReplicaEvent;
-use crate::error::ErrorCode;
-use crate::id::{CallId, LeaderEpoch, Offset};
-use crate::log::Recovered;
-use crate::log::epochs::Epochs;
-use crate::log::segments::Segment;
-use crate::partition::PartitionId;
-use crate::passes;
-use crate::probe::Mutation;
-use crate::protocol::Request;
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
-use crate::wire::api::fetch::{EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
-use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
-use crate::wire::batch::Batch;
+use klamm_log::log::Recovered;
+use klamm_log::log::epochs::Epochs;
+use klamm_log::log::segments::Segment;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::Request;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{CallId, LeaderEpoch, Offset};
+use klamm_protocol::passes;
+use klamm_protocol::probe::Mutation;
+use klamm_protocol::wire::api::fetch::{EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
+use klamm_protocol::wire::batch::Batch;
 
 /// A broker that follows `PEER`, outside the ISR.
 struct Follower {

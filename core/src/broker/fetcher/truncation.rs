@@ -4,13 +4,13 @@ use super::ReplicaFetchers;
 use super::conflicts::would_lose_committed;
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::{Conflict, Image};
-use crate::id::{BrokerId, Offset};
-use crate::log::Log;
-use crate::partition::PartitionId;
-use crate::partition::follower::Follower;
-use crate::wire::api::fetch::PartitionData;
-use crate::{mutant, probe};
+use klamm_log::log::Log;
+use klamm_log::partition::follower::Follower;
+use klamm_metadata::controller::{Conflict, Image};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::wire::api::fetch::PartitionData;
+use klamm_protocol::{mutant, probe};
 
 impl ReplicaFetchers {
     /// The leader's log diverges from the local one within `data.diverging_epoch`.

@@ -6,15 +6,15 @@ use super::{Call, Lifecycle, Timer};
 use crate::broker::context::Context;
 use crate::broker::io::Lane;
 use crate::broker::metadata::MetadataManager;
-use crate::config::Endpoint;
-use crate::config::quorum::KRAFT_VERSIONS;
-use crate::controller::{Image, NodeSettings, features};
-use crate::id::Uuid;
-use crate::probe;
-use crate::protocol::Request;
-use crate::quorum::Quorum;
-use crate::wire::api::controller_registration::{ControllerRegistrationRequest, Feature, Listener};
-use crate::wire::api::update_raft_voter::{self as update, UpdateRaftVoterRequest};
+use klamm_config::Endpoint;
+use klamm_config::quorum::KRAFT_VERSIONS;
+use klamm_metadata::controller::{Image, NodeSettings, features};
+use klamm_metadata::quorum::Quorum;
+use klamm_protocol::Request;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::probe;
+use klamm_protocol::wire::api::controller_registration::{ControllerRegistrationRequest, Feature, Listener};
+use klamm_protocol::wire::api::update_raft_voter::{self as update, UpdateRaftVoterRequest};
 use std::time::Duration;
 
 /// The interval of checks while the record is out of date.
@@ -69,7 +69,7 @@ fn voter_update(cx: &Context, quorum: &Quorum) -> Option<Request> {
     let directory = cx.quorum_config().directory;
     // Voters without directory ids are static, and one with another id is another disk.
     let voter = quorum.voters().get(cx.me()).filter(|voter| voter.directory != Uuid::ZERO && voter.directory == directory)?;
-    let mut others = crate::quorum::listeners(cx.config().controllers.iter().map(|it| (&it.name, &it.host, it.port)));
+    let mut others = klamm_metadata::quorum::listeners(cx.config().controllers.iter().map(|it| (&it.name, &it.host, it.port)));
     if voter.address == others.remove(cx.controller_listener())? && quorum.voters().other_listeners(voter.id).eq(&others) {
         return None;
     }

@@ -5,17 +5,15 @@ use crate::broker::config::{RecoveredNode, SmallFiles};
 use crate::broker::context::{Context, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
 use crate::broker::storage::lists_lost_tails;
-use crate::config::Durability;
-use crate::controller::image::Registration;
-use crate::id::Ticket;
-use crate::log::repair::NO_EPOCH;
-use crate::store::StoreFault;
-use crate::store::op::StoreOp;
-use crate::{mutant, probe};
-use bytes::Bytes;
-use std::collections::BTreeMap;
-
-pub use crate::broker::config::EPOCH_FILE;
+use klamm_log::files::EPOCH_FILE;
+use klamm_log::files::encode_epoch;
+use klamm_log::files::ran_with_fsync;
+use klamm_log::log::repair::NO_EPOCH;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::image::Registration;
+use klamm_protocol::id::Ticket;
+use klamm_protocol::{mutant, probe};
 
 #[derive(Clone, Debug)]
 pub(super) struct EpochFile {
@@ -129,16 +127,4 @@ fn previous_epoch(cx: &Context, recovered: &RecoveredNode, files: &SmallFiles) -
 
 fn was_stopped_cleanly(cx: &Context, recovered: &RecoveredNode) -> bool {
     cx.config().data_dirs().all(|(id, _)| recovered.dirs.iter().any(|dir| dir.dir == id && dir.clean.is_some()))
-}
-
-/// The content of [`EPOCH_FILE`].
-#[must_use]
-pub fn encode_epoch(epoch: i64, durability: Durability) -> Bytes {
-    format!("{epoch} {durability:?}\n").into()
-}
-
-/// Whether the broker last registered with `log.durability=fsync`, according to the small files of its metadata directory.
-#[must_use]
-pub fn ran_with_fsync(saved: &BTreeMap<String, Bytes>) -> bool {
-    saved.get(EPOCH_FILE).is_some_and(|bytes| bytes.trim_ascii().ends_with(format!(" {:?}", Durability::Fsync).as_bytes()))
 }

@@ -2,12 +2,13 @@
 
 use crate::broker::context::Context;
 use crate::broker::replica::{HANDOVER_DURATION, ReplicaManager};
-use crate::collections::SortedMap;
-use crate::controller::{Change, Image};
-use crate::id::LeaderEpoch;
-use crate::partition::{PartitionId, Role};
-use crate::time::Instant;
-use crate::wire::api::broker_heartbeat::KlammHandover;
+use klamm_log::partition::Role;
+use klamm_metadata::controller::{Change, Image};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::LeaderEpoch;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::broker_heartbeat::KlammHandover;
 
 /// The most confirmations in one heartbeat, which may have 1,000 array entries in all.
 const CONFIRMATIONS_MAX: usize = 500;

@@ -7,12 +7,12 @@ use crate::broker::context::{CallOutcome, Context, Phase};
 use crate::broker::io::{Halt, Lane};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::Uuid;
-use crate::mutant;
-use crate::protocol::Response;
-use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
+use klamm_metadata::controller::Image;
+use klamm_protocol::Response;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::mutant;
+use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use std::time::Duration;
 
 /// The retry delay doubles between these bounds while there is no controller or the broker is fenced.

@@ -6,9 +6,9 @@ use crate::broker::context::{Context, Phase};
 use crate::broker::io::Lane;
 use crate::broker::log_ends::{self, REPORTS_MAX};
 use crate::broker::replica::ReplicaManager;
-use crate::controller::{Image, LogDefect, LogEnd};
-use crate::id::{LeaderEpoch, Offset};
-use crate::partition::{Loss, Partition, Role};
+use klamm_log::partition::{Loss, Partition, Role};
+use klamm_metadata::controller::{Image, LogDefect, LogEnd};
+use klamm_protocol::id::{LeaderEpoch, Offset};
 use std::time::Duration;
 
 /// Metadata changes within this time share one report.

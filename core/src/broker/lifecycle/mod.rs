@@ -13,18 +13,16 @@ mod log_reports;
 mod registration;
 mod shutdown;
 
-pub use epoch_file::{EPOCH_FILE, encode_epoch, ran_with_fsync};
-
 use super::config::{RecoveredNode, SmallFiles, ms};
 use super::context::{CallOutcome, Calls, Context, Deadline, Phase, TimerKind, Timers};
 use super::io::Halt;
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
-use crate::controller::image::Registration;
-use crate::controller::{Change, Image};
-use crate::id::CallId;
-use crate::security::MISSING_AUTHORIZER;
-use crate::{mutant, probe};
+use klamm_metadata::controller::image::Registration;
+use klamm_metadata::controller::{Change, Image};
+use klamm_metadata::security::MISSING_AUTHORIZER;
+use klamm_protocol::id::CallId;
+use klamm_protocol::{mutant, probe};
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -6,14 +6,16 @@ use crate::broker::context::{CallOutcome, Context};
 use crate::broker::io::{Halt, Unreachable};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
-use crate::collections::SortedSet;
-use crate::config::Endpoint;
-use crate::controller::features::{self, HANDOVER, ISR_CONFIRMATION, LOG_END_REPORTS, PRODUCER_SNAPSHOTS, SHARE_GROUPS, STREAMS_GROUPS};
-use crate::controller::{NodeSettings, bucket_feature};
-use crate::error::ErrorCode;
-use crate::id::Uuid;
-use crate::protocol::Response;
-use crate::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
+use klamm_config::Endpoint;
+use klamm_metadata::controller::features::{
+    self, HANDOVER, ISR_CONFIRMATION, LOG_END_REPORTS, PRODUCER_SNAPSHOTS, SHARE_GROUPS, STREAMS_GROUPS,
+};
+use klamm_metadata::controller::{NodeSettings, bucket_feature};
+use klamm_protocol::Response;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Failure {

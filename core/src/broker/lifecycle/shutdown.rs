@@ -6,11 +6,11 @@ use crate::broker::context::{Context, Phase};
 use crate::broker::io::Halt;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::Image;
-use crate::partition::PartitionId;
-use crate::partition::leader::Leader;
-use crate::time::Instant;
-use crate::{mutant, probe};
+use klamm_log::partition::leader::Leader;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::time::Instant;
+use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 /// How long a controlled shutdown waits for followers. With the default `broker.session.timeout.ms`, one that hangs is fenced by then.

@@ -1,4 +1,4 @@
-use super::{EPOCH_FILE, Lifecycle, LifecycleEvent};
+use super::{Lifecycle, LifecycleEvent};
 use crate::broker::RecoveredNode;
 use crate::broker::context::{Context, Phase};
 use crate::broker::fixture::{
@@ -7,16 +7,17 @@ use crate::broker::fixture::{
 };
 use crate::broker::io::{Halt, Unreachable};
 use crate::broker::metadata::MetadataManager;
-use crate::config::Durability;
-use crate::error::ErrorCode;
-use crate::id::{CallId, DirId, LogId};
-use crate::log::FoundDir;
-use crate::probe::Mutation;
-use crate::protocol::{Request, Response};
-use crate::store::op::{StoreOp, Stored};
-use crate::wire::api::broker_heartbeat::BrokerHeartbeatResponse;
-use crate::wire::api::broker_registration::BrokerRegistrationResponse;
 use bytes::Bytes;
+use klamm_config::Durability;
+use klamm_log::files::EPOCH_FILE;
+use klamm_log::log::FoundDir;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{CallId, DirId, LogId};
+use klamm_protocol::probe::Mutation;
+use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatResponse;
+use klamm_protocol::wire::api::broker_registration::BrokerRegistrationResponse;
+use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 
 struct Test {

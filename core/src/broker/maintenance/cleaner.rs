@@ -7,14 +7,15 @@ use super::peer_progress::PeerProgress;
 use crate::broker::context::{CallOutcome, Context, Phase, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
 use crate::broker::storage::LogManager;
-use crate::collections::SortedSet;
-use crate::controller::Image;
-use crate::id::{CallId, Offset, Ticket};
-use crate::log::Log;
-use crate::log::clean::Dirt;
-use crate::partition::{Partition, PartitionId};
-use crate::store::op::{StoreOp, Stored};
-use crate::{mutant, probe};
+use klamm_log::log::Log;
+use klamm_log::log::clean::Dirt;
+use klamm_log::partition::Partition;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{CallId, Offset, Ticket};
+use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 /// The longest pause, however low the configured rate.

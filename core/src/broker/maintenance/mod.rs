@@ -10,9 +10,9 @@ pub use scrubber::ScrubGauges;
 use super::config::{SmallFiles, period};
 use super::context::{CallOutcome, Context, Deadline, StoreOutcome, TimerKind, Timers};
 use super::replica::ReplicaManager;
-use crate::controller::Image;
-use crate::id::{CallId, Ticket};
-use crate::partition::Partition;
+use klamm_log::partition::Partition;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::{CallId, Ticket};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,11 +6,11 @@
 use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Calls, Context, broker_peer};
 use crate::broker::io::Lane;
 use crate::broker::replica::ReplicaManager;
-use crate::collections::SortedMap;
-use crate::controller::Image;
-use crate::id::{BrokerId, CallId, Offset};
-use crate::mutant;
-use crate::partition::PartitionId;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, CallId, Offset};
+use klamm_protocol::mutant;
 
 /// A broker is logged when it has left this many requests in a row unanswered. A restart explains fewer.
 const FAILURES_LOGGED: u32 = 5;

@@ -2,12 +2,12 @@
 
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use crate::config::TopicConfig;
-use crate::controller::Image;
-use crate::partition::PartitionId;
-use crate::partition::leader::Leader;
-use crate::time::Timestamp;
-use crate::{mutant, probe};
+use klamm_config::TopicConfig;
+use klamm_log::partition::leader::Leader;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::{mutant, probe};
 
 /// Deletes the segments of all logs that are too old or too many. Followers take over their leader's log start offset instead.
 pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager) {

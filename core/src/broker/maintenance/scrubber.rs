@@ -7,14 +7,15 @@
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
-use crate::controller::Image;
-use crate::id::{Offset, PartitionIndex, Ticket, Uuid};
-use crate::log::Log;
-use crate::partition::{Partition, PartitionId, Role};
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
-use crate::time::{Instant, Timestamp};
-use crate::{mutant, probe};
+use klamm_log::log::Log;
+use klamm_log::partition::{Partition, Role};
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, PartitionIndex, Ticket, Uuid};
+use klamm_protocol::time::{Instant, Timestamp};
+use klamm_protocol::{mutant, probe};
 use std::ops::Bound;
 use std::time::Duration;
 

@@ -5,19 +5,20 @@ use crate::broker::fixture::{
 };
 use crate::broker::io::Unreachable;
 use crate::broker::replica::{Leadership, METADATA};
-use crate::config::{Durability, TopicConfig};
-use crate::id::{LeaderEpoch, LogId, Offset, Ticket};
-use crate::invariant::tests::panics;
-use crate::log::segments::Segment;
-use crate::log::store_op::Ops;
-use crate::log::{Log, Recovered};
-use crate::partition::{OFFSETS_TOPIC, Partition};
-use crate::store::op::{StoreOp, Stored};
-use crate::store::{Cleaned, StoreFault};
-use crate::time::Timestamp;
-use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
-use crate::wire::batch::Compression;
-use crate::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_config::{Durability, TopicConfig};
+use klamm_log::log::segments::Segment;
+use klamm_log::log::store_op::Ops;
+use klamm_log::log::{Log, Recovered};
+use klamm_log::partition::Partition;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{Cleaned, StoreFault};
+use klamm_protocol::id::{LeaderEpoch, LogId, Offset, Ticket};
+use klamm_protocol::testing::panics;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
+use klamm_protocol::wire::batch::Compression;
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 
 fn segment(base: i64, bytes: u64) -> Segment {
     Segment { bytes, max_timestamp: Timestamp(1), first_timestamp: Timestamp(1), ..Segment::empty(Offset(base)) }
@@ -132,7 +133,8 @@ fn one_compaction_runs_at_a_time_and_its_result_replaces_segments_and_cached_bat
 
 #[test]
 fn a_log_is_never_compacted_and_moved_at_the_same_time() {
-    use crate::{broker::fixture::config_with_dirs, id::DirId};
+    use crate::broker::fixture::config_with_dirs;
+    use klamm_protocol::id::DirId;
     let mut f = Fixture::new(config_with_dirs(2, &[]), recovered(vec![found_log("t-0", Ok(four_segments()))], &[])).running();
     f.apply([topic("t"), topic_config("t", "cleanup.policy", "compact"), partition(T0, &[ME], &[ME], 0)]);
     let mut test = Test { f, maintenance: LogMaintenance::default(), peer_cleaned: None };
@@ -154,7 +156,10 @@ fn a_log_is_never_compacted_and_moved_at_the_same_time() {
 
 #[test]
 fn the_mutant_that_compacts_a_moving_log_is_caught() {
-    crate::broker::fixture::catches(crate::probe::Mutation::MoveWhileCompacting, a_log_is_never_compacted_and_moved_at_the_same_time);
+    crate::broker::fixture::catches(
+        klamm_protocol::probe::Mutation::MoveWhileCompacting,
+        a_log_is_never_compacted_and_moved_at_the_same_time,
+    );
 }
 
 #[test]
@@ -258,7 +263,7 @@ fn the_scrubber_marks_a_log_that_it_cannot_read_as_corrupt() {
 
 #[test]
 fn the_scrubber_marks_a_log_as_corrupt_if_a_read_returns_a_batch_at_the_wrong_offset() {
-    crate::passes!("a scrub finds a batch with a wrong offset or epoch");
+    klamm_protocol::passes!("a scrub finds a batch with a wrong offset or epoch");
     let mut test = Test::follower("delete", 40);
     test.fire(Timer::Scrub, |_| false);
     let Test { mut f, mut maintenance, .. } = test;

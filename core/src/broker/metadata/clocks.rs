@@ -3,13 +3,13 @@
 use super::MetadataManager;
 use crate::broker::context::{Alert, Context, Jump, Phase};
 use crate::broker::replica::ReplicaManager;
-use crate::collections::SortedSet;
-use crate::controller::{Record, record};
-use crate::id::{BrokerId, Offset};
-use crate::time::Instant;
-use crate::wire::api::fetch::{KlammClock, KlammSkew};
-use crate::wire::batch::Batch;
-use crate::wire::records::metadata::NoOpRecord;
+use klamm_metadata::controller::{Record, record};
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::fetch::{KlammClock, KlammSkew};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::records::metadata::NoOpRecord;
 use std::time::Duration;
 
 const PROBATION_KEY: &str = "log.clock.jump.probation.ms";

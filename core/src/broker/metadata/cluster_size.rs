@@ -2,9 +2,9 @@
 
 use super::MetadataManager;
 use crate::broker::context::Context;
-use crate::config::broker::number;
-use crate::controller::DEFAULT_REPLICAS;
-use crate::partition::OFFSETS_TOPIC;
+use klamm_config::broker::number;
+use klamm_metadata::controller::DEFAULT_REPLICAS;
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
 
 const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
 

@@ -1,11 +1,11 @@
 //! Warns about dynamic configs that are stored but have no effect.
 
 use crate::broker::context::Context;
-use crate::collections::SortedSet;
-use crate::config::known::{self, Class};
-use crate::config::{ineffective, remote};
-use crate::controller::image::{Resource, ResourceKind};
-use crate::controller::{Change, Image, is_cordon};
+use klamm_config::known::{self, Class};
+use klamm_config::{ineffective, remote};
+use klamm_metadata::controller::image::{Resource, ResourceKind};
+use klamm_metadata::controller::{Change, Image, is_cordon};
+use klamm_protocol::collections::SortedSet;
 use std::collections::BTreeSet;
 
 /// The number of keys that one process warns about.

@@ -6,17 +6,17 @@ use super::{Call, MetadataManager};
 use crate::broker::context::{CallOutcome, Context, Phase};
 use crate::broker::io::{Fetched, Unreachable};
 use crate::broker::replica::{METADATA, ReplicaManager};
-use crate::client::io::Address;
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, CallId, LeaderEpoch, Offset};
-use crate::log::Log;
-use crate::log::snapshot::SnapshotId;
-use crate::partition::follower::Follower;
-use crate::protocol::Response;
-use crate::quorum::Quorum;
-use crate::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData, ReplicaState};
-use crate::wire::batch::Batch;
-use crate::{mutant, probe};
+use klamm_log::log::Log;
+use klamm_log::log::snapshot::SnapshotId;
+use klamm_log::partition::follower::Follower;
+use klamm_metadata::quorum::Quorum;
+use klamm_protocol::Response;
+use klamm_protocol::address::Address;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch, Offset};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData, ReplicaState};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 /// Kafka's `raft.MAX_FETCH_WAIT_MS`.

@@ -8,14 +8,14 @@ use super::recovery::CHOOSE_COPY;
 use crate::broker::config::SmallFiles;
 use crate::broker::context::Context;
 use crate::broker::replica::{METADATA, ReplicaManager};
-use crate::collections::SortedMap;
-use crate::config::quorum::METADATA_FOLDER;
-use crate::id::{LeaderEpoch, Offset};
-use crate::log::Log;
-use crate::log::checkpoint::{self, HIGHS_FILE};
-use crate::probe;
-use crate::wire::api::fetch::PartitionData;
-use crate::wire::batch::BatchHeader;
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_log::log::Log;
+use klamm_log::log::checkpoint::{self, HIGHS_FILE};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::probe;
+use klamm_protocol::wire::api::fetch::PartitionData;
+use klamm_protocol::wire::batch::BatchHeader;
 
 /// Only so many of the newest epochs are compared.
 const EPOCHS_MAX: usize = 64;

@@ -1,9 +1,9 @@
 //! Finds the internal topics that were created with fewer replicas than the cluster could give them now.
 
 use crate::broker::context::Context;
-use crate::config::broker::number;
-use crate::controller::Image;
-use crate::partition::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
+use klamm_config::broker::number;
+use klamm_metadata::controller::Image;
+use klamm_protocol::topic::name::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 
 const TOPICS: [(&str, &str); 3] = [
     (OFFSETS_TOPIC, "offsets.topic.replication.factor"),

@@ -2,8 +2,8 @@
 
 use super::MetadataManager;
 use crate::broker::context::{Context, Phase};
-use crate::id::{BrokerId, LeaderEpoch};
-use crate::time::Instant;
+use klamm_protocol::id::{BrokerId, LeaderEpoch};
+use klamm_protocol::time::Instant;
 use std::time::Duration;
 
 /// An election takes a few seconds at most. A longer silence needs the operator.

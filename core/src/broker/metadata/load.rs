@@ -5,20 +5,20 @@ use super::{MetadataEvent, MetadataManager, Operation, Timer};
 use crate::broker::config::SmallFiles;
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::replica::{METADATA, ReplicaManager};
-use crate::client::io::Address;
-use crate::config::TopicConfig;
-use crate::config::quorum::METADATA_FOLDER;
-use crate::config::topic::{Cleanup, TimestampType};
-use crate::controller::security::{BOOTSTRAP_FILE, bootstrap_records};
-use crate::id::Offset;
-use crate::probe;
-use crate::quorum::{Election, Quorum, Voters};
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
-use crate::wire::records::control::FIRST_CHECKPOINT;
-use crate::wire::records::metadata::SecurityRecord;
-use crate::wire::records::raft::VotersRecordVoter;
 use bytes::Bytes;
+use klamm_config::TopicConfig;
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_config::topic::{Cleanup, TimestampType};
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::security::{BOOTSTRAP_FILE, bootstrap_records};
+use klamm_metadata::quorum::{Election, Quorum, Voters};
+use klamm_protocol::address::Address;
+use klamm_protocol::id::Offset;
+use klamm_protocol::probe;
+use klamm_protocol::wire::records::control::FIRST_CHECKPOINT;
+use klamm_protocol::wire::records::metadata::SecurityRecord;
+use klamm_protocol::wire::records::raft::VotersRecordVoter;
 use std::time::Duration;
 
 /// Bytes replayed per read.
@@ -166,10 +166,10 @@ fn address(endpoint: Option<(&String, u16)>) -> Address {
     endpoint.map_or(Address { host: String::new(), port: 0 }, |(host, port)| Address { host: host.clone(), port })
 }
 
-fn quorum_config(cx: &Context) -> crate::quorum::Config {
+fn quorum_config(cx: &Context) -> klamm_metadata::quorum::Config {
     let (config, quorum, listener) = (cx.config(), cx.quorum_config(), cx.controller_listener());
     let endpoint = config.controllers.iter().find(|endpoint| endpoint.name == listener).or(config.controllers.first());
-    crate::quorum::Config {
+    klamm_metadata::quorum::Config {
         me: config.id,
         directory: quorum.directory,
         cluster: config.cluster.clone(),

@@ -1,6 +1,6 @@
 //! `MetadataManager`: this node's copy of the metadata log, its snapshots, and the image built from them.
 //!
-//! `crate::quorum` decides who leads the log and what is committed, and `crate::controller` what the records mean. This component connects the two
+//! `klamm_metadata::quorum` decides who leads the log and what is committed, and `klamm_metadata::controller` what the records mean. This component connects the two
 //! with the log on disk. It applies committed changes to the `ReplicaManager`, and reports them upwards as [`MetadataEvent`]s.
 
 mod clocks;
@@ -24,18 +24,18 @@ use super::config::{SmallFiles, period};
 use super::context::{CallOutcome, Calls, Context, Deadline, Operations, Phase, StoreOutcome, TimerKind, Timers};
 use super::io::Fetched;
 use super::replica::{Appended, METADATA, MetadataLogEvent, ReplicaManager};
-use crate::collections::SortedSet;
-use crate::controller::snapshot::Contents;
-use crate::controller::{Change, CommitId, Committed, Controller, Entry, Image, Record};
-use crate::id::{CallId, LeaderEpoch, Offset, Ticket};
-use crate::log::snapshot::SnapshotId;
-use crate::mutant;
-use crate::partition::PartitionId;
-use crate::quorum::Quorum;
-use crate::request::Token;
-use crate::rng::Rng;
-use crate::wire::batch::Batch;
-use crate::wire::records::metadata::AbortTransactionRecord;
+use klamm_log::log::snapshot::SnapshotId;
+use klamm_metadata::controller::snapshot::Contents;
+use klamm_metadata::controller::{Change, CommitId, Committed, Controller, Entry, Image, Record};
+use klamm_metadata::quorum::Quorum;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{CallId, LeaderEpoch, Offset, Ticket};
+use klamm_protocol::mutant;
+use klamm_protocol::request::Token;
+use klamm_protocol::rng::Rng;
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::records::metadata::AbortTransactionRecord;
 use std::collections::VecDeque;
 
 #[derive(Clone, Debug)]

@@ -1,18 +1,18 @@
-//! Drives the Raft state machine (`crate::quorum`): gives it the state of the log, and carries out its actions.
+//! Drives the Raft state machine (`klamm_metadata::quorum`): gives it the state of the log, and carries out its actions.
 
 use super::{Call, MetadataEvent, MetadataManager, Operation};
 use crate::broker::context::{Context, Deadline, StoreOutcome};
 use crate::broker::replica::{METADATA, ReplicaManager};
-use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
-use crate::log::Log;
-use crate::probe;
-use crate::quorum::io::Action;
-use crate::quorum::{Quorum, Tail, Voter, Voters};
-use crate::store::op::StoreOp;
-use crate::time::Now;
-use crate::wire::batch::{Batch, BatchHeader};
-use crate::wire::records::control::ControlRecord;
-use crate::wire::records::raft::{KRaftVersionRecord, LeaderChangeMessage, Voter as VoterName};
+use klamm_log::log::Log;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::quorum::io::Action;
+use klamm_metadata::quorum::{Quorum, Tail, Voter, Voters};
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, Uuid};
+use klamm_protocol::probe;
+use klamm_protocol::time::Now;
+use klamm_protocol::wire::batch::{Batch, BatchHeader};
+use klamm_protocol::wire::records::control::ControlRecord;
+use klamm_protocol::wire::records::raft::{KRaftVersionRecord, LeaderChangeMessage, Voter as VoterName};
 
 /// Kafka's file with the newest election, in the metadata log's folder.
 pub(super) const ELECTION_FILE: &str = "__cluster_metadata-0/quorum-state";

@@ -9,12 +9,12 @@ use super::{MetadataManager, Operation};
 use crate::broker::config::SmallFiles;
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::replica::{METADATA, ReplicaManager};
-use crate::controller::Image;
-use crate::id::{LeaderEpoch, Offset};
-use crate::log::Log;
-use crate::log::checkpoint::{RECOVERY_FLOOR_FILE, SYNCED_METADATA, decode_tail, encode_tail};
-use crate::probe;
-use crate::store::op::StoreOp;
+use klamm_log::log::Log;
+use klamm_log::log::checkpoint::{RECOVERY_FLOOR_FILE, SYNCED_METADATA, decode_tail, encode_tail};
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::probe;
 
 pub(super) const CHOOSE_COPY: &str = "To keep this node's changes, stop all nodes, delete the *.log and *.checkpoint files in __cluster_metadata-0 \
     on the controller and on every node that has followed it, and run `klamm repair` on the controller with `--from` this node's log directory. To discard them, delete those files on this node instead";

@@ -1,10 +1,10 @@
 //! Applies the settings that the nodes have registered, and raises an alert while they differ.
 
 use crate::broker::context::{Alert, Context};
-use crate::controller::image::{Resource, ResourceKind};
-use crate::controller::{Agreement, Change, Image};
-use crate::id::{BrokerId, Uuid};
-use crate::quorum::Voters;
+use klamm_metadata::controller::image::{Resource, ResourceKind};
+use klamm_metadata::controller::{Agreement, Change, Image};
+use klamm_metadata::quorum::Voters;
+use klamm_protocol::id::{BrokerId, Uuid};
 
 /// What the settings in use were derived from, besides the dynamic configs.
 #[derive(Clone, Debug, Default)]

@@ -6,18 +6,20 @@ use super::snapshots::SnapshotFile;
 use super::{MetadataManager, Operation};
 use crate::broker::context::{CallOutcome, Context, Phase};
 use crate::broker::replica::{METADATA, ReplicaManager};
-use crate::client::io::Address;
-use crate::controller::snapshot::{self, Contents};
-use crate::error::ErrorCode;
-use crate::id::{LeaderEpoch, Offset};
-use crate::log::snapshot::SnapshotId;
-use crate::partition::METADATA_TOPIC;
-use crate::protocol::Response;
-use crate::quorum::State;
-use crate::store::op::StoreOp;
-use crate::wire::api::fetch_snapshot::{self as api, FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshot};
-use crate::{mutant, probe};
 use bytes::{Bytes, BytesMut};
+use klamm_log::log::snapshot::SnapshotId;
+use klamm_log::partition::METADATA_TOPIC;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::snapshot::{self, Contents};
+use klamm_metadata::quorum::State;
+use klamm_protocol::Response;
+use klamm_protocol::address::Address;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::wire::api::fetch_snapshot::{
+    self as api, FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshot,
+};
+use klamm_protocol::{mutant, probe};
 
 /// Larger snapshots are rejected.
 const SNAPSHOT_BYTES_MAX: i64 = 1 << 30;

@@ -3,16 +3,16 @@
 use super::{MetadataManager, Operation};
 use crate::broker::context::{Context, StoreOutcome};
 use crate::broker::replica::{METADATA, ReplicaManager, check_leader_epoch};
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, LeaderEpoch, Offset};
-use crate::log::Log;
-use crate::log::snapshot::{SnapshotId, Standing, standing};
-use crate::partition::METADATA_TOPIC;
-use crate::quorum::Quorum;
-use crate::request::Token;
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
-use crate::wire::api::fetch_snapshot::{
+use klamm_log::log::Log;
+use klamm_log::log::snapshot::{SnapshotId, Standing, standing};
+use klamm_log::partition::METADATA_TOPIC;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::quorum::Quorum;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_protocol::request::Token;
+use klamm_protocol::wire::api::fetch_snapshot::{
     self as api, FetchSnapshotRequest, FetchSnapshotResponse, NodeEndpoint, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshot,
     TopicSnapshotResult,
 };

@@ -5,15 +5,15 @@ use crate::broker::context::Phase;
 use crate::broker::fixture::{Fixture, ME, PEER, T0, config, corrupt_at, found_metadata_log, partition, recovered, topic};
 use crate::broker::io::Halt;
 use crate::broker::replica::METADATA;
-use crate::config::Durability;
-use crate::controller::Image;
-use crate::id::{LeaderEpoch, LogId, Offset};
-use crate::invariant::tests::panics;
-use crate::log::snapshot::SnapshotId;
-use crate::log::{Log, Recovered};
-use crate::store::op::{StoreOp, Stored};
-use crate::time::Timestamp;
 use bytes::Bytes;
+use klamm_config::Durability;
+use klamm_log::log::snapshot::SnapshotId;
+use klamm_log::log::{Log, Recovered};
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::{LeaderEpoch, LogId, Offset};
+use klamm_protocol::testing::panics;
+use klamm_protocol::time::Timestamp;
 
 fn active(properties: &[(&str, &str)]) -> (Fixture, MetadataManager) {
     let mut f = Fixture::new(config(properties), recovered(Vec::new(), &[]));

@@ -1,13 +1,14 @@
 //! How much of each limit is in use, on a running broker or in logs on disk.
 
 use crate::broker::view::View;
-use crate::collections::SortedMap;
-use crate::config::limits::{Limit, Limits, Usage};
-use crate::controller::Image;
-use crate::coordinator::Coordinator;
-use crate::partition::{OFFSETS_TOPIC, Partition, TRANSACTIONS_TOPIC};
-use crate::transaction::TransactionCoordinator;
-use crate::wire::batch::Batch;
+use klamm_config::limits::{Limit, Limits, Usage};
+use klamm_coordinator::groups::Coordinator;
+use klamm_coordinator::transaction::TransactionCoordinator;
+use klamm_log::partition::Partition;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use klamm_protocol::wire::batch::Batch;
 
 /// Adds up what the replicas of a node use of the limits.
 #[derive(Clone, Debug, Default)]

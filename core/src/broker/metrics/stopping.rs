@@ -3,8 +3,8 @@
 use crate::broker::Broker;
 use crate::broker::replica::METADATA;
 use crate::broker::view::View;
-use crate::controller::image::Partition;
-use crate::id::BrokerId;
+use klamm_metadata::controller::image::Partition;
+use klamm_protocol::id::BrokerId;
 
 impl View<'_> {
     /// Why stopping this node now would make something unavailable. `None` if it would not.

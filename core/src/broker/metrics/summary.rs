@@ -2,8 +2,8 @@
 
 use crate::broker::Broker;
 use crate::broker::view::View;
-use crate::controller::Image;
-use crate::partition::{Partition, Role};
+use klamm_log::partition::{Partition, Role};
+use klamm_metadata::controller::Image;
 use std::fmt::Display;
 
 /// The phase, the quorum, each replica's role and offsets, and what the fetchers wait for.

@@ -3,7 +3,7 @@
 use crate::broker::Broker;
 use crate::broker::context::LOCAL;
 use crate::broker::view::View;
-use crate::id::ConnId;
+use klamm_protocol::id::ConnId;
 
 impl<'a> View<'a> {
     /// The open connections.

@@ -1,8 +1,8 @@
 //! The metrics of tiered storage.
 
 use crate::broker::view::View;
-use crate::id::Offset;
-use crate::log::Log;
+use klamm_log::log::Log;
+use klamm_protocol::id::Offset;
 
 /// The tiered partitions that one broker leads, and its requests to the bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

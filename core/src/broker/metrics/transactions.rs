@@ -1,8 +1,8 @@
 //! The metrics of transactions.
 
 use crate::broker::view::View;
-use crate::id::PartitionIndex;
-use crate::time::Timestamp;
+use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::time::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
 

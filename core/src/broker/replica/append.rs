@@ -3,21 +3,22 @@
 use super::events::{Leadership, MetadataLogEvent, ReplicaEvent};
 use super::{METADATA, Operation, ReplicaManager};
 use crate::broker::context::{Context, StoreOutcome};
-use crate::config::topic::TimestampType;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{Offset, Ticket};
-use crate::log::aborted::index_path;
-use crate::log::producers::Verdict;
-use crate::log::store_op::Ops;
-use crate::log::{Holds, Log, SmallFile};
-use crate::mutant;
-use crate::partition::leader::ProduceWait;
-use crate::partition::{Owner, Partition, PartitionId, Role};
-use crate::store::Cleaned;
-use crate::store::op::{StoreOp, Stored};
-use crate::time::Timestamp;
-use crate::wire::batch::Batch;
+use klamm_config::topic::TimestampType;
+use klamm_log::log::aborted::index_path;
+use klamm_log::log::producers::Verdict;
+use klamm_log::log::store_op::Ops;
+use klamm_log::log::{Holds, Log, SmallFile};
+use klamm_log::partition::leader::ProduceWait;
+use klamm_log::partition::{Owner, Partition, Role};
+use klamm_log::store::Cleaned;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::Image;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, Ticket};
+use klamm_protocol::mutant;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::Batch;
 
 /// Where a batch is in the log. For a duplicate, where the original is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

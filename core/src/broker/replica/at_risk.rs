@@ -7,10 +7,11 @@ use super::roles::is_registered;
 use super::{METADATA, ReplicaManager};
 use crate::broker::context::Context;
 use crate::broker::storage::Risk;
-use crate::controller::Image;
-use crate::id::Offset;
-use crate::partition::follower::Follower;
-use crate::partition::{Partition, PartitionId};
+use klamm_log::partition::Partition;
+use klamm_log::partition::follower::Follower;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::Offset;
+use klamm_protocol::id::PartitionId;
 
 /// Whether the ISRs in the metadata refer to this process, and not to an earlier one that may have had more records.
 pub(crate) fn is_metadata_current(cx: &Context, image: &Image) -> bool {

@@ -1,9 +1,10 @@
 //! Replicas in the order of their partition ids. A fetch without a session looks up each of its partitions several times, so a lookup searches only
 //! among topics, and then indexes an array.
 
-use crate::collections::SortedMap;
-use crate::id::{PartitionIndex, Uuid};
-use crate::partition::{Partition, PartitionId};
+use klamm_log::partition::Partition;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{PartitionIndex, Uuid};
 use std::ops::{Bound, Index, RangeBounds as _};
 
 /// A topic has an array for each range of this many partitions, so that a high index takes little memory.

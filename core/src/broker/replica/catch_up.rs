@@ -1,8 +1,8 @@
 //! How a future log catches up with a log that keeps growing. Each pass copies and syncs what the log had when the pass began. A busy log has always
 //! grown meanwhile, so appends are paused for the last pass.
 
-use crate::id::Offset;
-use crate::time::Instant;
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Instant;
 use std::time::Duration;
 
 /// Appends are not paused before this many passes, since a log with idle moments is caught without that.

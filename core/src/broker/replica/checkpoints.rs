@@ -9,12 +9,13 @@ use super::{METADATA, ReplicaManager, Timer};
 use crate::broker::config::period;
 use crate::broker::context::Context;
 use crate::broker::storage::{CheckpointFile, start_to_checkpoint};
-use crate::collections::SortedSet;
-use crate::controller::Image;
-use crate::id::{DirId, Offset};
-use crate::log::Log;
-use crate::partition::{Partition, PartitionId};
-use crate::store::op::StoreOp;
+use klamm_log::log::Log;
+use klamm_log::partition::Partition;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{DirId, Offset};
 use std::time::Duration;
 
 /// How long the start of a tiered log waits for its checkpoint, for each replica of the broker. It is many times the cost of an entry.

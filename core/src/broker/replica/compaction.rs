@@ -5,12 +5,13 @@
 
 use super::{METADATA, ReplicaEvent, ReplicaManager};
 use crate::broker::context::Context;
-use crate::controller::Image;
-use crate::id::Offset;
-use crate::mutant;
-use crate::partition::leader::Leader;
-use crate::partition::{Partition, PartitionId};
-use crate::time::Instant;
+use klamm_log::partition::Partition;
+use klamm_log::partition::leader::Leader;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::Offset;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::mutant;
+use klamm_protocol::time::Instant;
 use std::time::Duration;
 
 /// An idle controller answers a metadata fetch within half of this.

@@ -16,13 +16,14 @@ use super::{Call, METADATA, ReplicaManager, Timer};
 use crate::broker::config::ms;
 use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Context, StoreOutcome, broker_peer};
 use crate::broker::io::Lane;
-use crate::controller::Image;
-use crate::id::{BrokerId, LeaderEpoch, Offset};
-use crate::partition::{Damage, Loss, Partition, PartitionId, Role};
-use crate::probe;
-use crate::store::StoreFault;
-use crate::store::op::Stored;
-use crate::wire::batch::Batch;
+use klamm_log::partition::{Damage, Loss, Partition, Role};
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::Stored;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_protocol::probe;
+use klamm_protocol::wire::batch::Batch;
 use std::time::Duration;
 
 /// The delay before a leader that did not answer, or whose log is offline, is asked again.

@@ -5,11 +5,11 @@
 
 use super::{METADATA, ReplicaManager};
 use crate::broker::context::{Context, Phase};
-use crate::collections::{SortedMap, SortedSet};
-use crate::id::DirId;
-use crate::log::{Holds, Log, SmallFile};
-use crate::partition::PartitionId;
-use crate::probe;
+use klamm_log::log::{Holds, Log, SmallFile};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::DirId;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::probe;
 
 const IN_FLIGHT_MAX: usize = 2;
 

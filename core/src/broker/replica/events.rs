@@ -3,12 +3,12 @@
 //! Events are delivered in order, after the call that raised them has returned and before the next request, timer or input. A replica may have changed
 //! again by then, so a handler reads its current state.
 
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, Offset, Ticket, Uuid};
-use crate::partition::PartitionId;
-use crate::partition::leader::ProduceWait;
-use crate::request::Token;
-use crate::store::{FoundTime, StoreFault};
+use klamm_log::partition::leader::ProduceWait;
+use klamm_log::store::{FoundTime, StoreFault};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, Offset, Ticket, Uuid};
+use klamm_protocol::request::Token;
 use std::sync::Arc;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

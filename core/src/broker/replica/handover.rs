@@ -2,11 +2,11 @@
 
 use super::{ReplicaManager, Timer};
 use crate::broker::context::Context;
-use crate::controller::Image;
-use crate::id::BrokerId;
-use crate::partition::PartitionId;
-use crate::partition::leader::Leader;
-use crate::time::Instant;
+use klamm_log::partition::leader::Leader;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::time::Instant;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -21,16 +21,17 @@ use super::{METADATA, Operation, ReplicaManager};
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::io::{Halt, Level};
 use crate::broker::storage::CheckpointFile;
-use crate::collections::SortedMap;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset};
-use crate::log::{Log, Recovered};
-use crate::partition::follower::Follower;
-use crate::partition::{Loss, Owner, Partition, PartitionId, Role, Shape};
-use crate::probe;
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
+use klamm_log::log::{Log, Recovered};
+use klamm_log::partition::follower::Follower;
+use klamm_log::partition::{Loss, Owner, Partition, Role, Shape};
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset};
+use klamm_protocol::probe;
 
 const CORRUPTION_ADVICE: &str =
     "Its files are kept until another replica can replace them. If there is none, stop the partition's leader and run `klamm repair` there";

@@ -10,11 +10,12 @@ use super::log_state::LogState;
 use super::roles::is_registered;
 use crate::broker::context::Context;
 use crate::broker::storage::{AfterSave, StaleLog};
-use crate::collections::SortedMap;
-use crate::controller::Image;
-use crate::id::DirId;
-use crate::partition::{Loss, PartitionId};
-use crate::{mutant, probe};
+use klamm_log::partition::Loss;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::DirId;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::{mutant, probe};
 
 /// The replicas for which startup found no log after the loss of a directory, with their folder names.
 #[derive(Clone, Debug, Default)]

@@ -5,11 +5,12 @@
 use super::ReplicaManager;
 use super::log_state::LogState;
 use crate::broker::context::Context;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::log::producers::SNAPSHOTS_LOST;
-use crate::partition::{Loss, Partition, PartitionId, Role, Shape};
-use crate::probe;
+use klamm_log::log::producers::SNAPSHOTS_LOST;
+use klamm_log::partition::{Loss, Partition, Role, Shape};
+use klamm_metadata::controller::Image;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::probe;
 
 impl ReplicaManager {
     pub(super) fn on_snapshots_lost(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {

@@ -47,7 +47,6 @@ pub(crate) use events::{Leadership, MetadataLogEvent, ReplicaEvent};
 pub(crate) use handover::HANDOVER_DURATION;
 pub(crate) use isr::IsrResult;
 pub(crate) use offset_query::{CLEANED_TIMESTAMP, LogBound};
-pub use pending_moves::PENDING_MOVES_FILE;
 pub(crate) use remote::{CachedBlock, RemoteRead, search_deadline};
 pub(crate) use table::ReplicaTable;
 pub use traffic::Traffic;
@@ -55,18 +54,19 @@ pub use traffic::Traffic;
 use super::context::{CallOutcome, Calls, Context, Deadline, Operations, StoreOutcome, TimerKind, Timers, earliest};
 use super::health_reports::CurrentLeader;
 use super::storage::{CheckpointFile, LogManager, StorageEvent};
-use crate::collections::{SortedMap, SortedSet};
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{CallId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
-use crate::log::Log;
-use crate::log::tail::Tails;
-use crate::mutant;
-use crate::partition::follower::Follower;
-use crate::partition::leader::Leader;
-use crate::partition::{Partition, PartitionId, Role, Shape};
-use crate::store::op::Stored;
-use crate::time::Instant;
+use klamm_log::log::Log;
+use klamm_log::log::tail::Tails;
+use klamm_log::partition::follower::Follower;
+use klamm_log::partition::leader::Leader;
+use klamm_log::partition::{Partition, Role, Shape};
+use klamm_log::store::op::Stored;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{CallId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
+use klamm_protocol::mutant;
+use klamm_protocol::time::Instant;
 use std::collections::VecDeque;
 
 /// The metadata log, with the topic id that Kafka gives it.
@@ -224,7 +224,7 @@ impl ReplicaManager {
             deferred_expansions: SortedMap::new(),
             committed_last: None,
             tails: Tails::new(tail_bytes_max),
-            recovery_interval_bytes: crate::config::broker::number(&cx.config().fixed, "log.recovery.interval.bytes").unsigned_abs(),
+            recovery_interval_bytes: klamm_config::broker::number(&cx.config().fixed, "log.recovery.interval.bytes").unsigned_abs(),
             remote: remote::RemoteLogs::new(cx),
             quotas: quotas::Quotas::default(),
             producer_limits: producer_limits::ProducerLimits::new(&cx.config().fixed),

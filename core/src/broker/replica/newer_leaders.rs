@@ -3,9 +3,9 @@
 use super::ReplicaManager;
 use crate::broker::context::Context;
 use crate::broker::health_reports::CurrentLeader;
-use crate::controller::{Image, image};
-use crate::partition::PartitionId;
-use crate::probe;
+use klamm_metadata::controller::{Image, image};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::probe;
 
 impl ReplicaManager {
     /// The replica stops leading and following until the metadata has caught up. Clients are sent to the new leader.

@@ -2,13 +2,13 @@
 
 use super::ReplicaManager;
 use crate::broker::context::{CallOutcome, Context};
-use crate::collections::SortedMap;
-use crate::error::ErrorCode;
-use crate::id::{LeaderEpoch, Offset};
-use crate::partition::PartitionId;
-use crate::protocol::Response;
-use crate::time::Timestamp;
-use crate::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::Response;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
 /// In a replica's request, asks any other replica up to where it has compacted its log. Only klamm knows this timestamp.
 pub(crate) const CLEANED_TIMESTAMP: Timestamp = Timestamp(-1000);

@@ -4,17 +4,16 @@
 
 use super::{ReplicaManager, Timer};
 use crate::broker::context::{Context, Phase};
-use crate::collections::SortedMap;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{PartitionIndex, Uuid};
-use crate::partition::PartitionId;
-use crate::probe;
-use crate::store::op::StoreOp;
+use klamm_log::files::PENDING_MOVES_FILE;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::probe;
 use std::time::Duration;
 
-/// In the directory of the metadata log. Each line has a topic id, a partition and the id of the target directory.
-pub const PENDING_MOVES_FILE: &str = "pending-moves";
 /// How often the file is brought up to date while there are moves.
 const INTERVAL: Duration = Duration::from_millis(200);
 

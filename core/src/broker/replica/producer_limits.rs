@@ -5,16 +5,17 @@
 
 use super::ReplicaManager;
 use crate::broker::context::Context;
-use crate::collections::SortedMap;
-use crate::config::Properties;
-use crate::config::limits::{Limit, Limits};
-use crate::controller::Image;
-use crate::id::{ProducerEpoch, ProducerId, Sequence};
-use crate::log::Log;
-use crate::mutant;
-use crate::partition::{Partition, PartitionId};
-use crate::time::{Instant, Throttle, Timestamp};
-use crate::wire::batch::BatchHeader;
+use klamm_config::Properties;
+use klamm_config::limits::{Limit, Limits};
+use klamm_log::log::Log;
+use klamm_log::partition::Partition;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::mutant;
+use klamm_protocol::time::{Instant, Throttle, Timestamp};
+use klamm_protocol::wire::batch::BatchHeader;
 use std::time::Duration;
 
 /// A partition accepts this many producers even at the broker's limit, so that a flood on some partitions does not lock out the others.

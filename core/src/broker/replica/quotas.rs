@@ -5,14 +5,15 @@
 
 use super::ReplicaManager;
 use crate::broker::context::Context;
-use crate::config::broker;
-use crate::config::topic::Throttled;
-use crate::controller::Image;
-use crate::id::BrokerId;
-use crate::partition::leader::Leader;
-use crate::partition::{Partition, PartitionId};
-use crate::probe;
-use crate::time::Instant;
+use klamm_config::broker;
+use klamm_config::topic::Throttled;
+use klamm_log::partition::Partition;
+use klamm_log::partition::leader::Leader;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::probe;
+use klamm_protocol::time::Instant;
 use std::time::Duration;
 
 /// The rate when none is configured.

@@ -5,10 +5,10 @@
 
 use super::{ReplicaManager, Timer, is_metadata_current};
 use crate::broker::context::Context;
-use crate::controller::Image;
-use crate::log::repair::marker_path;
-use crate::partition::PartitionId;
-use crate::store::op::StoreOp;
+use klamm_log::log::repair::marker_path;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::PartitionId;
 use std::time::Duration;
 
 /// The interval at which a starting broker checks whether its metadata is current.

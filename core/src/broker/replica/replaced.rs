@@ -4,13 +4,13 @@
 use super::at_risk::is_in_sync;
 use super::{METADATA, ReplicaManager, Timer};
 use crate::broker::context::Context;
-use crate::collections::SortedMap;
-use crate::controller::Image;
-use crate::id::Offset;
-use crate::log::replaced;
-use crate::partition::PartitionId;
-use crate::store::op::StoreOp;
-use crate::{mutant, probe};
+use klamm_log::log::replaced;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::Offset;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -6,18 +6,19 @@
 use super::log_state::{LogState, fetches_from};
 use super::{Operation, ReplicaManager};
 use crate::broker::context::{Context, StoreOutcome};
-use crate::collections::SortedMap;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{LogId, Offset};
-use crate::log::producers::Producers;
-use crate::log::snapshot_path;
-use crate::partition::{PartitionId, Shape};
-use crate::probe;
-use crate::store::StoreFault;
-use crate::store::op::StoreOp;
-use crate::wire::batch::Batch;
 use bytes::Bytes;
+use klamm_log::log::producers::Producers;
+use klamm_log::log::snapshot_path;
+use klamm_log::partition::Shape;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LogId, Offset};
+use klamm_protocol::probe;
+use klamm_protocol::wire::batch::Batch;
 use std::ops::Range;
 
 /// The state that is kept until a log is online again.

@@ -3,17 +3,18 @@
 use super::events::{Leadership, ReplicaEvent};
 use super::{METADATA, ReplicaManager};
 use crate::broker::context::Context;
-use crate::config::TopicConfig;
-use crate::controller::{Image, directory, image};
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, LeaderEpoch};
-use crate::log::Log;
-use crate::partition::follower::Follower;
-use crate::partition::isr::Isr;
-use crate::partition::leader::{Commit, Leader, ProduceWait};
-use crate::partition::{Led, Loss, Owner, Partition, PartitionId, Role};
-use crate::request::Token;
-use crate::{mutant, probe};
+use klamm_config::TopicConfig;
+use klamm_log::log::Log;
+use klamm_log::partition::follower::Follower;
+use klamm_log::partition::isr::Isr;
+use klamm_log::partition::leader::{Commit, Leader, ProduceWait};
+use klamm_log::partition::{Led, Loss, Owner, Partition, Role};
+use klamm_metadata::controller::{Image, directory, image};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch};
+use klamm_protocol::request::Token;
+use klamm_protocol::{mutant, probe};
 
 impl ReplicaManager {
     /// Brings a replica's role in line with the metadata. Does nothing if it is up to date.

@@ -5,12 +5,13 @@
 //! reported only when its batch arrives a second time, because a producer retries in order.
 
 use super::ReplicaManager;
-use crate::collections::{SortedMap, SortedSet};
-use crate::error::ErrorCode;
-use crate::id::{ProducerEpoch, ProducerId, Sequence};
-use crate::partition::{PartitionId, Role};
-use crate::probe;
-use crate::wire::batch::BatchHeader;
+use klamm_log::partition::Role;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::probe;
+use klamm_protocol::wire::batch::BatchHeader;
 
 /// For one partition. Beyond that, gaps are reported at once.
 const DEFERRED_MAX: usize = 256;

@@ -5,13 +5,13 @@
 
 use super::{Operation, ReplicaManager};
 use crate::broker::context::Context;
-use crate::controller::Image;
-use crate::id::BrokerId;
-use crate::partition::PartitionId;
-use crate::partition::isr::Isr;
-use crate::partition::leader::Leader;
-use crate::store::op::StoreOp;
-use crate::{mutant, probe};
+use klamm_log::partition::isr::Isr;
+use klamm_log::partition::leader::Leader;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::{mutant, probe};
 
 impl ReplicaManager {
     /// Call this when a leader's ISR or minimum may have changed. The high watermark stands still below the minimum, so one sync is enough.

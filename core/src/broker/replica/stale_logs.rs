@@ -8,10 +8,11 @@ use super::ReplicaManager;
 use super::assignments::assigned_dir;
 use crate::broker::context::Context;
 use crate::broker::storage::{AfterSave, StaleLog};
-use crate::controller::{Image, directory};
-use crate::id::{DirId, PartitionIndex, Uuid};
-use crate::partition::{Loss, Partition, PartitionId, Role};
-use crate::{mutant, probe};
+use klamm_log::partition::{Loss, Partition, Role};
+use klamm_metadata::controller::{Image, directory};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{DirId, PartitionIndex, Uuid};
+use klamm_protocol::{mutant, probe};
 
 impl ReplicaManager {
     pub(super) fn on_stale_logs_saved(&mut self, cx: &mut Context, image: &Image, step: AfterSave) {

@@ -2,11 +2,11 @@
 
 use super::ReplicaManager;
 use crate::broker::context::Context;
-use crate::controller::Image;
-use crate::id::{DirId, Uuid};
-use crate::log::FoundLog;
-use crate::probe;
-use crate::store::StoreFault;
+use klamm_log::log::FoundLog;
+use klamm_log::store::StoreFault;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::{DirId, Uuid};
+use klamm_protocol::probe;
 
 impl ReplicaManager {
     /// Deletes the log if the metadata shows that its topic was deleted or its replica reassigned. The log of an unknown topic

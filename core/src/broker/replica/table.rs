@@ -2,13 +2,14 @@
 //! checks after each input need to visit all of them.
 
 use super::by_topic::ByTopic;
-use crate::collections::{SortedMap, SortedSet};
-use crate::id::Uuid;
-use crate::log::Log;
-use crate::partition::follower::Follower;
-use crate::partition::isr::Isr;
-use crate::partition::leader::Leader;
-use crate::partition::{Owner, Partition, PartitionId};
+use klamm_log::log::Log;
+use klamm_log::partition::follower::Follower;
+use klamm_log::partition::isr::Isr;
+use klamm_log::partition::leader::Leader;
+use klamm_log::partition::{Owner, Partition};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::Uuid;
 use std::ops::Deref;
 use std::sync::Arc;
 

@@ -2,10 +2,10 @@
 
 use super::ReplicaManager;
 use crate::broker::context::Context;
-use crate::collections::SortedMap;
-use crate::controller::Image;
-use crate::id::{BrokerId, Uuid};
-use crate::partition::PartitionId;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, Uuid};
 use std::fmt;
 
 /// The traffic of a topic's local partitions since startup.

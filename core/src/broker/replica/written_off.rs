@@ -5,12 +5,12 @@
 
 use super::{Operation, ReplicaManager};
 use crate::broker::context::{Context, StoreOutcome};
-use crate::collections::SortedMap;
-use crate::controller::Image;
-use crate::log::Log;
-use crate::partition::PartitionId;
-use crate::store::op::{StoreOp, Stored};
-use crate::{mutant, probe};
+use klamm_log::log::Log;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::{mutant, probe};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct WrittenOff(SortedMap<PartitionId, KeptLog>);

@@ -5,15 +5,13 @@
 use super::{LogManager, Operation};
 use crate::broker::config::SmallFiles;
 use crate::broker::context::Context;
-use crate::config::quorum::METADATA_FOLDER;
-use crate::id::{LeaderEpoch, Offset};
-use crate::mutant;
-use crate::store::op::StoreOp;
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_log::files::CATCH_UP_FILE;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The file that lists the logs which compaction may have overtaken, in the directory of the metadata log. If it is corrupt, pass it to the broker
-/// as an empty file, which counts as listing all logs.
-pub const CATCH_UP_FILE: &str = "catch-up-checkpoint";
 const VERSION_LINE: &str = "0\n";
 
 /// Which of the tombstones and markers beyond a log's end a leader may have removed.

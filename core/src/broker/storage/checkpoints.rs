@@ -4,12 +4,12 @@
 
 use super::{LogManager, Operation, StorageEvent};
 use crate::broker::context::Context;
-use crate::id::{DirId, Offset};
-use crate::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
-use crate::log::{FoundDir, Log};
-use crate::probe;
-use crate::store::op::StoreOp;
 use bytes::Bytes;
+use klamm_log::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
+use klamm_log::log::{FoundDir, Log};
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::id::{DirId, Offset};
+use klamm_protocol::probe;
 use std::collections::BTreeMap;
 
 type Offsets = BTreeMap<String, Offset>;

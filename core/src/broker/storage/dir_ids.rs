@@ -2,16 +2,15 @@
 //! file identify it by nothing else.
 
 use super::LogManager;
-use crate::broker::config::{EPOCH_FILE, SmallFiles};
+use crate::broker::config::SmallFiles;
 use crate::broker::context::Context;
-use crate::config::LogDir;
-use crate::id::Uuid;
-use crate::store::op::StoreOp;
 use bytes::Bytes;
+use klamm_config::LogDir;
+use klamm_log::files::DIR_IDS_FILE;
+use klamm_log::files::EPOCH_FILE;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::id::Uuid;
 
-/// The file with the id and path of each log directory, in the directory of the metadata log. In place of a corrupt or lost one, the store
-/// reports the checksums that it may have had, in hexadecimal.
-pub const DIR_IDS_FILE: &str = "directory-ids";
 /// The last line of the file, from the loss of a directory until the logs that were lost with it are recorded.
 const LOST_LINE: &str = "lost\n";
 

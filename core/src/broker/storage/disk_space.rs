@@ -6,9 +6,9 @@
 
 use super::{LogManager, Operation, StorageEvent};
 use crate::broker::context::{Context, TimerKind};
-use crate::id::DirId;
-use crate::probe;
-use crate::store::op::StoreOp;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::id::DirId;
+use klamm_protocol::probe;
 use std::time::Duration;
 
 /// How often free space is measured. The store counts the age of deleted segments in these intervals.

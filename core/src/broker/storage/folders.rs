@@ -2,12 +2,12 @@
 
 use super::{LogManager, Operation};
 use crate::broker::context::Context;
-use crate::collections::{SortedMap, SortedSet};
-use crate::id::{DirId, LogId, Offset, Uuid};
-use crate::log::aborted::index_path;
-use crate::log::{FoundDir, FoundLog, Log, repair, replaced};
-use crate::store::op::StoreOp;
-use crate::time::Timestamp;
+use klamm_log::log::aborted::index_path;
+use klamm_log::log::{FoundDir, FoundLog, Log, repair, replaced};
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::{DirId, LogId, Offset, Uuid};
+use klamm_protocol::time::Timestamp;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Folders {

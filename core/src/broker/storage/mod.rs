@@ -9,22 +9,22 @@ mod disk_space;
 mod folders;
 mod stale_logs;
 
-pub use catch_up::CATCH_UP_FILE;
 pub(crate) use catch_up::{Risk, lists_lost_tails};
 pub(crate) use checkpoints::{CheckpointFile, start_to_checkpoint};
-pub use dir_ids::DIR_IDS_FILE;
 pub(crate) use dir_ids::restore_dir_ids;
-pub(crate) use stale_logs::{AfterSave, STALE_LOGS_FILE, StaleLog, StaleLogs};
+pub(crate) use stale_logs::{AfterSave, StaleLog, StaleLogs};
 
 use super::config::{RecoveredNode, SmallFiles};
 use super::context::{Context, Deadline, Operations, StoreOutcome, Timers};
-use crate::collections::SortedSet;
-use crate::id::{DirId, LogId, Ticket, Uuid};
-use crate::partition::PartitionId;
-use crate::probe;
-use crate::store::StoreFault;
-use crate::store::op::Stored;
 use bytes::Bytes;
+use klamm_log::files::DIR_IDS_FILE;
+use klamm_log::files::STALE_LOGS_FILE;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::Stored;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{DirId, LogId, Ticket, Uuid};
+use klamm_protocol::probe;
 
 /// The result of a storage operation, for the owner of the `LogManager`.
 #[derive(Clone, Debug, PartialEq, Eq)]

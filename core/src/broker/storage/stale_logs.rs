@@ -7,17 +7,15 @@
 
 use super::{LogManager, Operation, StorageEvent};
 use crate::broker::context::{Context, StoreOutcome};
-use crate::collections::{SortedMap, SortedSet};
-use crate::id::{DirId, LogId, Uuid};
-use crate::log::FoundDir;
-use crate::partition::PartitionId;
-use crate::store::StoreFault;
-use crate::store::op::StoreOp;
-use crate::{mutant, probe};
+use klamm_log::files::STALE_LOGS_FILE;
+use klamm_log::log::FoundDir;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{DirId, LogId, Uuid};
+use klamm_protocol::{mutant, probe};
 use std::fmt::Write as _;
-
-/// In the directory of the metadata log.
-pub(crate) const STALE_LOGS_FILE: &str = "void-logs";
 
 /// An entry of the file: a log's folder, topic id and directory id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,13 +1,14 @@
-use super::{AfterSave, CheckpointFile, LogManager, STALE_LOGS_FILE, StaleLog, StorageEvent};
+use super::{AfterSave, CheckpointFile, LogManager, StaleLog, StorageEvent};
 use crate::broker::config::SmallFiles;
 use crate::broker::context::{Context, StoreOutcome};
 use crate::broker::fixture::{TOPIC, batch, config_with_dirs, dir_id, found_log, recovered};
 use crate::broker::{Effect, RecoveredNode};
-use crate::id::{DirId, LogId, Offset, Ticket};
-use crate::invariant::tests::panics;
-use crate::log::Recovered;
-use crate::log::checkpoint::HIGHS_FILE;
-use crate::store::op::{StoreOp, Stored};
+use klamm_log::files::STALE_LOGS_FILE;
+use klamm_log::log::Recovered;
+use klamm_log::log::checkpoint::HIGHS_FILE;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{DirId, LogId, Offset, Ticket};
+use klamm_protocol::testing::panics;
 
 const DIR: DirId = DirId(0);
 

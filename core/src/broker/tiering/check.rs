@@ -4,8 +4,8 @@ use super::writer::FailedChecks;
 use super::{Attempt, Tiering, retention};
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use crate::probe;
-use crate::remote::{RemoteFault, RemoteOutcome, RemoteSegment};
+use klamm_log::remote::{RemoteFault, RemoteOutcome, RemoteSegment};
+use klamm_protocol::probe;
 
 impl Tiering {
     pub(super) fn start_checks(&mut self, cx: &mut Context, replicas: &ReplicaManager) {

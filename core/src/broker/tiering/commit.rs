@@ -13,18 +13,18 @@ use super::writer::State;
 use super::{Attempt, REQUESTS_MAX, Tiering, retention};
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use crate::config::remote::{self, Origin};
-use crate::controller::Image;
-use crate::id::{LeaderEpoch, Offset};
-use crate::log::Log;
-use crate::partition::PartitionId;
-use crate::partition::leader::Leader;
-use crate::remote::generation::Ownership;
-use crate::remote::layout::{SegmentName, sequences};
-use crate::remote::{
+use klamm_config::remote::{self, Origin};
+use klamm_log::log::Log;
+use klamm_log::partition::leader::Leader;
+use klamm_log::remote::generation::Ownership;
+use klamm_log::remote::layout::{SegmentName, sequences};
+use klamm_log::remote::{
     LoadStep, Manifest, ManifestLoader, Rebuilder, RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment, Update,
 };
-use crate::{mutant, probe};
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::{mutant, probe};
 
 /// A bucket that has refused this many manifests in a row, but can be read, may be full.
 const REFUSALS_BEFORE_DELETION: u32 = 4;

@@ -4,13 +4,13 @@
 //! reports that in its heartbeat.
 
 use crate::broker::context::{Alert, Context, Operations};
-use crate::config::remote::{Owner, RemoteConfig, RemoteTopicId, URL};
-use crate::controller::Image;
-use crate::id::Ticket;
-use crate::probe;
-use crate::remote::generation::{Generation, Generations, Ownership};
-use crate::remote::{RemoteOp, RemoteOutcome};
-use crate::time::Instant;
+use klamm_config::remote::{Owner, RemoteConfig, RemoteTopicId, URL};
+use klamm_log::remote::generation::{Generation, Generations, Ownership};
+use klamm_log::remote::{RemoteOp, RemoteOutcome};
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::Ticket;
+use klamm_protocol::probe;
+use klamm_protocol::time::Instant;
 use std::ops::Range;
 use std::time::Duration;
 

@@ -2,12 +2,12 @@
 
 use super::REQUESTS_MAX;
 use crate::broker::context::{Context, Operations};
-use crate::collections::{SortedMap, SortedSet};
-use crate::config::remote::RemoteTopicId;
-use crate::controller::Image;
-use crate::id::Ticket;
-use crate::remote::{RemoteOp, RemoteOutcome, layout};
-use crate::{mutant, probe};
+use klamm_config::remote::RemoteTopicId;
+use klamm_log::remote::{RemoteOp, RemoteOutcome, layout};
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::Ticket;
+use klamm_protocol::{mutant, probe};
 
 /// Some stores keep listing an empty folder. A second deletion removes what an upload in flight has added.
 const DELETIONS_MAX: u8 = 2;

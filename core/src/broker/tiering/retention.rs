@@ -4,14 +4,14 @@
 use super::writer::Writer;
 use crate::broker::context::{ClusterTime, Context};
 use crate::broker::replica::ReplicaManager;
-use crate::config::TopicConfig;
-use crate::id::Offset;
-use crate::log::segments::{APPEND_RETENTION_MS, has_expired};
-use crate::partition::PartitionId;
-use crate::partition::leader::Leader;
-use crate::remote::Manifest;
-use crate::time::Timestamp;
-use crate::{mutant, probe};
+use klamm_config::TopicConfig;
+use klamm_log::log::segments::{APPEND_RETENTION_MS, has_expired};
+use klamm_log::partition::leader::Leader;
+use klamm_log::remote::Manifest;
+use klamm_protocol::id::Offset;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::{mutant, probe};
 
 pub(super) fn roll(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId) {
     let Some(local) = local_config(replicas, id) else { return };

@@ -6,17 +6,17 @@
 use super::{Attempt, REQUESTS_MAX, Tiering, Timer};
 use crate::broker::context::{Context, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
-use crate::controller::Image;
-use crate::id::{Offset, Ticket};
-use crate::log::aborted::AbortedTxn;
-use crate::log::segments::APPEND_RETENTION_MS;
-use crate::mutant;
-use crate::partition::PartitionId;
-use crate::remote::layout::SegmentName;
-use crate::remote::segment::SegmentBuilder;
-use crate::remote::{RemoteOp, RemoteOutcome};
-use crate::store::op::{StoreOp, Stored};
-use crate::time::Instant;
+use klamm_log::log::aborted::AbortedTxn;
+use klamm_log::log::segments::APPEND_RETENTION_MS;
+use klamm_log::remote::layout::SegmentName;
+use klamm_log::remote::segment::SegmentBuilder;
+use klamm_log::remote::{RemoteOp, RemoteOutcome};
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, Ticket};
+use klamm_protocol::mutant;
+use klamm_protocol::time::Instant;
 use std::time::Duration;
 
 /// The pause while `remote.log.manager.copy.max.bytes.per.second` is exceeded.

@@ -2,15 +2,15 @@
 
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use crate::config::remote::RemoteConfig;
-use crate::id::{LeaderEpoch, Offset};
-use crate::mutant;
-use crate::partition::PartitionId;
-use crate::partition::leader::Leader;
-use crate::remote::RemoteSegment;
-use crate::remote::generation::Ownership;
-use crate::remote::layout::{PartitionDir, SegmentName};
-use crate::time::{Instant, Timestamp};
+use klamm_config::remote::RemoteConfig;
+use klamm_log::partition::leader::Leader;
+use klamm_log::remote::RemoteSegment;
+use klamm_log::remote::generation::Ownership;
+use klamm_log::remote::layout::{PartitionDir, SegmentName};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::mutant;
+use klamm_protocol::time::{Instant, Timestamp};
 use std::collections::VecDeque;
 use std::ops::Range;
 

@@ -1,8 +1,8 @@
 //! Where replicas lie (KIP-858): directories that fill up, fail, are missing or replaced, and moves between them.
 
 use super::*;
-use klamm_core::wire::api::assign_replicas_to_dirs as assign;
-use klamm_core::wire::api::create_topics::CreatableReplicaAssignment;
+use klamm_protocol::wire::api::assign_replicas_to_dirs as assign;
+use klamm_protocol::wire::api::create_topics::CreatableReplicaAssignment;
 
 /// The topic "t" on these nodes, of which the first is to lead.
 fn create_on(trio: &mut Trio, nodes: &[i32]) {

@@ -1,7 +1,7 @@
 //! Planned leader changes keep the records that were acknowledged with acks=1.
 
 use super::*;
-use klamm_core::wire::api::elect_leaders::ElectLeadersRequest;
+use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
 
 /// Long enough for a fetch that was lost to be sent again, and shorter than a handover.
 const CATCH_UP: Duration = Duration::from_secs(3);

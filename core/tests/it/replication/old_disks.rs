@@ -3,9 +3,10 @@
 use super::recovery::{NODES, SETTLED, controller, kill_all};
 use super::*;
 use crate::trio::DiskCopy;
-use klamm_core::broker::{Alert, CATCH_UP_FILE};
-use klamm_core::protocol::Response;
-use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use klamm_core::broker::Alert;
+use klamm_log::files::CATCH_UP_FILE;
+use klamm_protocol::Response;
+use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 
 fn assert_records(trio: &Trio, topic: &str, count: i64) {
     for node in NODES {

@@ -4,13 +4,15 @@ use super::{deletion, with_records};
 use crate::answer;
 use crate::cluster::reassigned;
 use crate::trio::{Trio, flip};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
-use klamm_core::passes;
-use klamm_core::protocol::{ApiKey, Response};
-use klamm_core::store::op::StoreOp;
-use klamm_core::wire::api::fetch_snapshot::{FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, SnapshotId, TopicSnapshot};
-use klamm_core::wire::record::Identity;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::passes;
+use klamm_protocol::wire::api::fetch_snapshot::{
+    FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, SnapshotId, TopicSnapshot,
+};
+use klamm_protocol::wire::record::Identity;
+use klamm_protocol::{ApiKey, Response};
 use std::time::Duration;
 
 /// Takes a follower down, writes with `write`, and deletes the records below `start`. Returns the follower.

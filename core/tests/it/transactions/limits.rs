@@ -3,9 +3,9 @@
 use super::abort_of;
 use super::cluster::{Cluster, Producer, TIMEOUT};
 use crate::limits::set_for_all_brokers;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::ProducerId;
-use klamm_core::wire::records::marker::Marker;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::ProducerId;
+use klamm_protocol::wire::records::marker::Marker;
 use std::time::Duration;
 
 /// The controller has not assigned ids this high.

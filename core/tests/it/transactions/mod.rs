@@ -5,14 +5,14 @@ mod limits;
 
 use crate::answer;
 use cluster::{Cluster, Producer, TIMEOUT};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{ProducerEpoch, ProducerId};
-use klamm_core::passes;
-use klamm_core::protocol::Response;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
-use klamm_core::wire::api::list_transactions::ListTransactionsRequest;
-use klamm_core::wire::records::marker::Marker;
+use klamm_protocol::Response;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{ProducerEpoch, ProducerId};
+use klamm_protocol::passes;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
+use klamm_protocol::wire::api::list_transactions::ListTransactionsRequest;
+use klamm_protocol::wire::records::marker::Marker;
 use std::time::Duration;
 
 const NOTHING: [&str; 0] = [];
@@ -131,7 +131,7 @@ fn a_decided_transaction_is_completed_by_the_next_coordinator() {
     let (producer, coordinator) = (cluster.init("id", true), cluster.coordinator());
     let topic = ["a", "b"].into_iter().find(|topic| cluster.trio.leader(topic) != coordinator).unwrap();
     cluster.write(producer, topic, 0, "decided");
-    cluster.trio.lose(coordinator, klamm_core::protocol::ApiKey::WriteTxnMarkers);
+    cluster.trio.lose(coordinator, klamm_protocol::ApiKey::WriteTxnMarkers);
     let next = cluster.end(producer, true).unwrap();
     assert_eq!((cluster.state("id").unwrap(), cluster.read(topic)), ("PrepareCommit".to_owned(), vec![]));
     cluster.fail_over(coordinator);

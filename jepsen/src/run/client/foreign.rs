@@ -2,8 +2,8 @@
 //! its end. So no verdict depends on klamm's client alone.
 
 use super::{Clients, GROUP, PARTITIONS};
-use klamm_core::client::consumer::Protocol;
-use klamm_jepsen::history::{Action, Completion, Op, Process, Stage, write_json_line};
+use klamm_checker::history::{Action, Completion, Op, Process, Stage, write_json_line};
+use klamm_client::consumer::Protocol;
 use std::env;
 use std::io;
 use std::os::fd::OwnedFd;

@@ -6,11 +6,11 @@ mod own;
 
 use clap::ValueEnum;
 use foreign::Foreign;
-use klamm::clock::Clock;
-use klamm_core::client::TopicPartition;
-use klamm_core::client::consumer::{Isolation, Protocol};
-use klamm_core::client::io::Address;
-use klamm_jepsen::history::{Action, Completion, Key, Process};
+use klamm_checker::history::{Action, Completion, Key, Process};
+use klamm_client::consumer::{Isolation, Protocol};
+use klamm_protocol::address::Address;
+use klamm_protocol::topic::TopicPartition;
+use klamm_sys::clock::Clock;
 use own::{Own, Share};
 use std::path::PathBuf;
 

@@ -8,14 +8,14 @@ pub(super) use share::Share;
 
 use super::{Clients, GROUP, key, part, topic};
 use bytes::Bytes;
-use klamm::client::driver::Client;
-use klamm_core::client::consumer::{self, Consumer, Event, GroupConfig, Isolation, Reset, Target};
-use klamm_core::client::io::{Backoff, Common};
-use klamm_core::client::producer::{self, Acks, Failure, NewRecord, Token, Why, Written, transactional};
-use klamm_core::client::{Topic, TopicPartition};
-use klamm_core::id;
-use klamm_core::wire::record;
-use klamm_jepsen::history::{Action, Completion, Holding, Key, Mop, Offset, Polled, Process, Record, Value};
+use klamm_checker::history::{Action, Completion, Holding, Key, Mop, Offset, Polled, Process, Record, Value};
+use klamm_client::consumer::{self, Consumer, Event, GroupConfig, Isolation, Reset, Target};
+use klamm_client::io::{Backoff, Common};
+use klamm_client::producer::{self, Acks, Failure, NewRecord, Token, Why, Written, transactional};
+use klamm_net::client::driver::Client;
+use klamm_protocol::id;
+use klamm_protocol::topic::{Topic, TopicPartition};
+use klamm_protocol::wire::record;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -277,7 +277,7 @@ impl Own {
     }
 }
 
-async fn drive<M: klamm::client::driver::Machine>(client: &mut Client<M>) -> Infallible {
+async fn drive<M: klamm_net::client::driver::Machine>(client: &mut Client<M>) -> Infallible {
     loop {
         client.turn().await;
     }

@@ -5,8 +5,8 @@
 use crate::run::client::PARTITIONS;
 use crate::run::tiered;
 use crate::run::world::World;
-use klamm_core::id::Uuid;
-use klamm_core::rng::Rng;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::rng::Rng;
 use rand::RngExt as _;
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::process::CommandExt as _;

@@ -2,7 +2,7 @@
 
 use super::Nemesis;
 use crate::run::world::Ways;
-use klamm_core::rng::Rng;
+use klamm_protocol::rng::Rng;
 use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use std::collections::BTreeSet;
@@ -187,7 +187,7 @@ impl fmt::Display for Fault {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::rng::stream;
+    use klamm_protocol::rng::stream;
 
     #[test]
     fn in_a_ring_each_node_sees_a_majority_and_no_two_the_same() {

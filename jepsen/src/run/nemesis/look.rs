@@ -2,10 +2,10 @@
 
 use super::choose::Known;
 use crate::run::cluster::Cluster;
-use klamm::client::admin::{Admin, unexpected_response};
-use klamm_core::id::PartitionIndex;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, PartitionResult, TopicData};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, PartitionResult, TopicData};
+use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

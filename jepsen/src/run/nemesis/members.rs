@@ -1,16 +1,18 @@
 //! A node joins the cluster as a broker and a voter of the metadata quorum, or gives both up, as an operator would do it. Touches no process.
 
 use super::look::quorum;
-use klamm::client::admin::{Admin, unexpected_response};
-use klamm_core::client::io::Address;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, PartitionIndex, Uuid};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
-use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
-use klamm_core::wire::api::metadata::MetadataResponsePartition;
-use klamm_core::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
-use klamm_core::wire::api::unregister_broker::UnregisterBrokerRequest;
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
+use klamm_protocol::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
+use klamm_protocol::wire::api::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use klamm_protocol::wire::api::metadata::MetadataResponsePartition;
+use klamm_protocol::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
+use klamm_protocol::wire::api::unregister_broker::UnregisterBrokerRequest;
+use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

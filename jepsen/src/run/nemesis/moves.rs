@@ -2,12 +2,14 @@
 
 use super::broker;
 use super::choose::some;
-use klamm::client::admin::Admin;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::rng::Rng;
-use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
-use klamm_core::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
+use klamm_net::client::admin::Admin;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::rng::Rng;
+use klamm_protocol::wire::api::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use klamm_protocol::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
+use klamm_protocol::{Request, Response};
 
 /// How many topics move at once.
 const TOPICS_MAX: usize = 8;

@@ -1,6 +1,6 @@
 //! When each fault lasted, as the nemesis' notes in a history say.
 
-use klamm_jepsen::history::{Action, History, Op, Process};
+use klamm_checker::history::{Action, History, Op, Process};
 use std::collections::BTreeMap;
 
 /// The nemesis' note between the two phases of a run.
@@ -52,7 +52,7 @@ fn bands(history: &History) -> Vec<Band> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_jepsen::history::Recorder;
+    use klamm_checker::history::Recorder;
 
     #[test]
     fn a_fault_lasts_until_it_is_taken_back() {

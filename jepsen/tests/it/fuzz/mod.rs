@@ -6,30 +6,30 @@ mod engine;
 
 use bytes::Bytes;
 use engine::fuzz;
-use klamm::config::properties;
-use klamm::fs::Disk;
-use klamm::store::{self, MetaProperties, Opened, Options, contract};
-use klamm_core::controller::{Record, record, snapshot};
-use klamm_core::coordinator::Rebuilt;
-use klamm_core::coordinator::consumer::{Change, Current, Subscription};
-use klamm_core::coordinator::group::{MemberId, Snapshot, SnapshotMember};
-use klamm_core::coordinator::offsets::Committed;
-use klamm_core::coordinator::records::{self, Event};
-use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
-use klamm_core::log::checkpoint;
-use klamm_core::log::epochs::Epochs;
-use klamm_core::log::producers::Producers;
-use klamm_core::protocol::{ApiKey, decode_request, decode_response, encode_request, encode_response};
-use klamm_core::quorum::Election;
-use klamm_core::store::op::StoreOp;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::record::{BatchBuilder, Header, Identity, Payload, Records};
-use klamm_core::wire::records::control::{self, QuorumOf};
-use klamm_core::wire::records::metadata::{ConfigRecord, FeatureLevelRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
-use klamm_core::wire::{Frame, structure};
-use klamm_jepsen::edn::{EdnOps, write_edn_line};
-use klamm_jepsen::history::{History, JsonLines, Op};
+use klamm_checker::edn::{EdnOps, write_edn_line};
+use klamm_checker::history::{History, JsonLines, Op};
+use klamm_coordinator::groups::Rebuilt;
+use klamm_coordinator::groups::consumer::{Change, Current, Subscription};
+use klamm_coordinator::groups::group::{MemberId, Snapshot, SnapshotMember};
+use klamm_coordinator::groups::offsets::Committed;
+use klamm_coordinator::groups::records::{self, Event};
+use klamm_log::log::checkpoint;
+use klamm_log::log::epochs::Epochs;
+use klamm_log::log::producers::Producers;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::{Record, record, snapshot};
+use klamm_metadata::quorum::Election;
+use klamm_net::config::properties;
+use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Header, Identity, Payload, Records};
+use klamm_protocol::wire::records::control::{self, QuorumOf};
+use klamm_protocol::wire::records::metadata::{ConfigRecord, FeatureLevelRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
+use klamm_protocol::wire::{Frame, structure};
+use klamm_protocol::{ApiKey, decode_request, decode_response, encode_request, encode_response};
+use klamm_store::{self as store, MetaProperties, Opened, Options, contract};
+use klamm_sys::fs::Disk;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -298,7 +298,7 @@ fn properties_files() {
 
 /// The first operations of a real run.
 fn history() -> String {
-    include_str!("../real/three-nodes.jsonl").split_inclusive('\n').take(12).collect()
+    include_str!("../../../check/tests/it/real/three-nodes.jsonl").split_inclusive('\n').take(12).collect()
 }
 
 fn is_history<E>(ops: impl Iterator<Item = Result<Op, E>>) -> bool {

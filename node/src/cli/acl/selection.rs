@@ -2,8 +2,8 @@
 
 use crate::cli::ask::name;
 use clap::{ArgGroup, Args};
-use klamm_core::collections::SortedSet;
-use klamm_core::security::acl::{Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use klamm_metadata::security::acl::{Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use klamm_protocol::collections::SortedSet;
 use std::net::IpAddr;
 
 #[derive(Debug, Args)]

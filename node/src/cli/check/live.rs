@@ -3,13 +3,13 @@
 use super::Report;
 use crate::cli::ask::address;
 use crate::cli::program::Program;
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::io::Address;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::security::MISSING_AUTHORIZER;
-use klamm_core::security::acl::{Operation, PatternType, Permission, ResourceType};
-use klamm_core::wire::api::describe_acls::DescribeAclsRequest;
+use klamm_metadata::security::MISSING_AUTHORIZER;
+use klamm_metadata::security::acl::{Operation, PatternType, Permission, ResourceType};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::describe_acls::DescribeAclsRequest;
+use klamm_protocol::{Request, Response};
 
 impl Report {
     pub(super) async fn add_live(&mut self, admin: &mut Admin) -> Result<(), String> {

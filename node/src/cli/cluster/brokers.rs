@@ -1,12 +1,12 @@
 //! The health of each broker: whether it responds, its alerts, and the log directories that are stalled, slow or full.
 
 use crate::cli::ask::address;
-use crate::client::admin::Admin;
 use klamm_core::broker::HEALTH_TOPIC;
-use klamm_core::controller::DirCondition;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult};
-use klamm_core::wire::api::metadata::MetadataResponse;
+use klamm_metadata::controller::DirCondition;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult};
+use klamm_protocol::wire::api::metadata::MetadataResponse;
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(5);

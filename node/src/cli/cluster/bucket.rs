@@ -4,9 +4,9 @@ use super::brokers;
 use crate::cli::configs::{self, BROKER};
 use crate::cli::confirm::Confirm;
 use crate::cli::output::outln;
-use crate::client::admin::Admin;
 use clap::Args;
-use klamm_core::config::remote::{GENERATIONS, TAKE_OVER};
+use klamm_config::remote::{GENERATIONS, TAKE_OVER};
+use klamm_net::client::admin::Admin;
 
 /// The alerts that a takeover ends name this command.
 const COMMAND: &str = "take-over-bucket";

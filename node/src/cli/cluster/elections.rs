@@ -5,13 +5,13 @@ use crate::cli::ask::{accept, refusal};
 use crate::cli::confirm::Confirm;
 use crate::cli::offsets;
 use crate::cli::output::{ids, outln};
-use crate::client::admin::{Admin, unexpected_response};
 use clap::Args;
-use klamm_core::client::TopicPartition;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::BrokerId;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
 
 /// Partitions in one request.

@@ -4,10 +4,10 @@ use crate::cli::ask::{accept, ask_any};
 use crate::cli::configs::pair;
 use crate::cli::output::{Output, Table, outln};
 use crate::cli::program;
-use crate::client::admin::{Admin, unexpected_response};
 use clap::Args;
-use klamm_core::protocol::Response;
-use klamm_core::wire::api::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::Response;
+use klamm_protocol::wire::api::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use serde_json::json;
 
 const UPGRADE: i8 = 1;

@@ -11,11 +11,11 @@ use crate::cli::configs;
 use crate::cli::confirm::Confirm;
 use crate::cli::offsets;
 use crate::cli::output::{ids, outln};
-use crate::client::admin::Admin;
-use klamm_core::client::TopicPartition;
-use klamm_core::config::remote::ENABLE;
-use klamm_core::id::BrokerId;
-use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
+use klamm_config::remote::ENABLE;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -4,16 +4,18 @@ use super::throttle::Throttle;
 use crate::cli::ask::accept;
 use crate::cli::offsets;
 use crate::cli::output::{Output, Table, ids, outln};
-use crate::client::admin::{Admin, unexpected_response};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use klamm_core::client::TopicPartition;
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::BrokerId;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
-use klamm_core::wire::api::list_partition_reassignments::{ListPartitionReassignmentsRequest, OngoingPartitionReassignment};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use klamm_protocol::wire::api::list_partition_reassignments::{ListPartitionReassignmentsRequest, OngoingPartitionReassignment};
+use klamm_protocol::{Request, Response};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;

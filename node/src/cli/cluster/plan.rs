@@ -2,8 +2,8 @@
 
 mod sizes;
 
-use klamm_core::collections::SortedMap;
-use klamm_core::id::BrokerId;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::BrokerId;
 use std::cmp::Reverse;
 
 /// The brokers that may hold replicas, with their racks.
@@ -111,7 +111,7 @@ fn in_rack(racks: &Racks, replicas: &[BrokerId], broker: BrokerId) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::collections::SortedSet;
+    use klamm_protocol::collections::SortedSet;
 
     type Assignments = Vec<Vec<BrokerId>>;
 

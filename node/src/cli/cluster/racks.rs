@@ -1,8 +1,8 @@
 //! Names each reason why the result of a plan does not protect against the loss of a rack.
 
 use super::plan::Racks;
-use klamm_core::client::TopicPartition;
-use klamm_core::id::BrokerId;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::topic::TopicPartition;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A partition before and after a plan.

@@ -4,14 +4,14 @@ use super::brokers::{self, Findings};
 use crate::cli::ask::{accept, address, briefly};
 use crate::cli::output::{Output, Table, ids, outln};
 use crate::cli::program::Program;
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::io::Address;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{BrokerId, PartitionIndex};
-use klamm_core::partition::OFFSETS_TOPIC;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, PartitionResult, ReplicaState, TopicData};
-use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{BrokerId, PartitionIndex};
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, PartitionResult, ReplicaState, TopicData};
+use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
+use klamm_protocol::{Request, Response};
 use serde_json::{Value, json};
 
 /// A voter is behind if it has not had the whole metadata log for this long.

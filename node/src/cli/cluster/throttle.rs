@@ -8,12 +8,12 @@
 use super::moves;
 use crate::cli::ask::address;
 use crate::cli::configs::{self, BROKER, Described, TOPIC};
-use crate::client::admin::Admin;
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::Address;
-use klamm_core::config::Source;
-use klamm_core::id::BrokerId;
-use klamm_core::wire::api::incremental_alter_configs::AlterableConfig;
+use klamm_config::Source;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::address::Address;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::incremental_alter_configs::AlterableConfig;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SIDES: [&str; 2] = ["leader", "follower"];

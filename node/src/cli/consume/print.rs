@@ -1,8 +1,8 @@
 //! Output formats for `klamm consume`.
 
 use crate::cli::terminal;
-use klamm_core::client::TopicPartition;
-use klamm_core::wire::record::Record;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::record::Record;
 use std::io::{self, BufWriter, IsTerminal as _, Stdout, Write};
 
 /// What a printed record looks like.
@@ -142,9 +142,9 @@ fn write<W: Write>(out: &mut W, is_terminal: bool, shape: &Shape, part: &TopicPa
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use klamm_core::id::Offset;
-    use klamm_core::time::Timestamp;
-    use klamm_core::wire::record::Payload;
+    use klamm_protocol::id::Offset;
+    use klamm_protocol::time::Timestamp;
+    use klamm_protocol::wire::record::Payload;
 
     fn check(format: &str, want: &str) {
         let payload = Payload { key: Some(Bytes::from_static(b"k")), value: Some(Bytes::from_static(b"a \"b\"")), headers: Vec::new() };

@@ -6,13 +6,13 @@ use crate::cli::ask::{REACH_TIMEOUT, refusal};
 use crate::cli::output::printable;
 use crate::cli::produce::seed;
 use crate::cli::signals::StopSignals;
-use crate::client::admin::Admin;
-use crate::client::driver::Client;
-use crate::clock::Clock;
-use klamm_core::client::io::Common;
-use klamm_core::client::producer::Token;
-use klamm_core::client::share::{Acknowledgement, Command, Config, Delivery, Event, ShareConsumer};
-use klamm_core::error::ErrorCode;
+use klamm_client::io::Common;
+use klamm_client::producer::Token;
+use klamm_client::share::{Acknowledgement, Command, Config, Delivery, Event, ShareConsumer};
+use klamm_net::client::admin::Admin;
+use klamm_net::client::driver::Client;
+use klamm_protocol::error::ErrorCode;
+use klamm_sys::clock::Clock;
 
 /// Fewer than a consumer group's member takes, so that the other members get records too.
 const DELIVERIES_AT_ONCE: usize = RECORDS_AT_ONCE / 4;

@@ -2,10 +2,10 @@
 
 use crate::cli::http::Pages;
 use crate::cli::serve::{disks, world};
-use crate::config::Config;
-use crate::sys::fs::Disk;
-use crate::{Node, Stopped};
 use klamm_core::broker::View;
+use klamm_net::config::Config;
+use klamm_server::{Node, Stopped};
+use klamm_sys::fs::Disk;
 use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;

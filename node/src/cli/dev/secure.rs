@@ -1,13 +1,13 @@
 //! The files of `klamm dev --secure`: a certificate authority, a certificate for the nodes, passwords, and configurations for clients.
 
 use crate::cli::scram::{self, random_bytes};
-use crate::clock::Clock;
-use crate::config::properties::line;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use klamm_core::security::STANDARD_AUTHORIZER;
-use klamm_core::security::scram::Scram;
-use klamm_core::wire::records::metadata::SecurityRecord;
+use klamm_metadata::security::STANDARD_AUTHORIZER;
+use klamm_metadata::security::scram::Scram;
+use klamm_net::config::properties::line;
+use klamm_protocol::wire::records::metadata::SecurityRecord;
+use klamm_sys::clock::Clock;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose};
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};

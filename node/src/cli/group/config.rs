@@ -2,8 +2,8 @@
 
 use crate::cli::configs::{self, GROUP};
 use crate::cli::output::{Output, Table, outln, printable};
-use crate::client::admin::Admin;
 use clap::Args;
+use klamm_net::client::admin::Admin;
 use serde_json::json;
 
 /// The `ConfigSource` of a value that is set for the group.

@@ -1,13 +1,13 @@
 //! Reads the offsets for `klamm group reset --to-file`: the JSON of `klamm group describe`, or the CSV that `kafka-consumer-groups` exports.
 
 use crate::cli::offsets::Offsets;
-use klamm_core::client::TopicPartition;
-use klamm_core::id::Offset;
+use klamm_protocol::id::Offset;
+use klamm_protocol::topic::TopicPartition;
 use serde_json::Value;
 use std::path::Path;
 
 pub(super) fn read(path: &Path, group: &str) -> Result<Offsets, String> {
-    let text = crate::config::encoding::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let text = klamm_net::config::encoding::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     parse(&text, group).map_err(|why| format!("{}: {why}", path.display()))
 }
 

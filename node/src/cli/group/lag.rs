@@ -1,9 +1,9 @@
 //! Computes a group's lag. A partition without a committed offset counts in full, so a group that makes no progress never looks caught up.
 
 use crate::cli::offsets::{self, Bounds, Offsets};
-use crate::client::admin::Admin;
-use klamm_core::client::TopicPartition;
-use klamm_core::id::Offset;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::id::Offset;
+use klamm_protocol::topic::TopicPartition;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How far a group has come.

@@ -3,16 +3,16 @@
 use crate::cli::ask::accept;
 use crate::cli::offsets::Offsets;
 use crate::cli::output::{outln, printable};
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::Address;
-use klamm_core::protocol::{ApiKey, Response};
-use klamm_core::wire::api::alter_share_group_offsets::{
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
-use klamm_core::wire::api::delete_share_group_offsets::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic};
-use klamm_core::wire::api::describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup};
-use klamm_core::wire::api::share_group_describe::ShareGroupDescribeRequest;
+use klamm_protocol::wire::api::delete_share_group_offsets::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic};
+use klamm_protocol::wire::api::describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup};
+use klamm_protocol::wire::api::share_group_describe::ShareGroupDescribeRequest;
+use klamm_protocol::{ApiKey, Response};
 use std::collections::BTreeMap;
 
 pub(super) struct ShareGroup {

@@ -5,12 +5,12 @@ use crate::cli::ask::{REACH_TIMEOUT, accept};
 use crate::cli::configs::{self, TOPIC};
 use crate::cli::record_json::Input;
 use crate::cli::time;
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::partitioner::{by_crc32, by_key};
-use klamm_core::id::PartitionIndex;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
+use klamm_client::partitioner::{by_crc32, by_key};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 #[derive(Debug)]

@@ -4,12 +4,12 @@ use super::{Produce, Sender, Tally, seed, words};
 use crate::cli::ask::refusal;
 use crate::cli::output::printable;
 use crate::cli::signals::StopSignals;
-use crate::client::admin::Admin;
-use crate::client::driver::Client;
-use crate::clock::Clock;
-use klamm_core::client::producer::transactional::{Command, Config, Event, TransactionError, TransactionalProducer};
-use klamm_core::client::producer::{NewRecord, Why};
-use klamm_core::error::ErrorCode;
+use klamm_client::producer::transactional::{Command, Config, Event, TransactionError, TransactionalProducer};
+use klamm_client::producer::{NewRecord, Why};
+use klamm_net::client::admin::Admin;
+use klamm_net::client::driver::Client;
+use klamm_protocol::error::ErrorCode;
+use klamm_sys::clock::Clock;
 use std::time::Duration;
 
 /// Ctrl-C also ends the program that writes the input. Its end may arrive before the signal, and must not cause a commit.

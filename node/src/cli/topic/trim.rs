@@ -8,13 +8,13 @@ use crate::cli::offsets::{self, Bounds, Offsets};
 use crate::cli::output::outln;
 use crate::cli::position::{self, Position};
 use crate::cli::{time, undated};
-use crate::client::admin::{Admin, unexpected_response};
 use clap::Args;
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::Address;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Args)]

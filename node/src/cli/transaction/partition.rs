@@ -5,15 +5,15 @@ use crate::cli::confirm::{Confirm, records};
 use crate::cli::offsets;
 use crate::cli::output::{Output, Table, outln, printable};
 use crate::cli::time;
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::Address;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::id::{Offset, ProducerEpoch, ProducerId};
-use klamm_core::protocol::Response;
-use klamm_core::wire::api::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
-use klamm_core::wire::api::list_transactions::ListTransactionsRequest;
-use klamm_core::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::Response;
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::id::{Offset, ProducerEpoch, ProducerId};
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
+use klamm_protocol::wire::api::list_transactions::ListTransactionsRequest;
+use klamm_protocol::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
 
 pub(super) fn parse(text: &str) -> Result<TopicPartition, &'static str> {
     let part = text.rsplit_once(':').and_then(|(topic, partition)| Some(TopicPartition::new(topic, partition.parse().ok()?)));

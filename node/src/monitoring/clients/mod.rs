@@ -9,8 +9,8 @@ pub(super) use pages::Pages;
 use super::http::Access;
 use super::http::metrics::{Family, Labels, Page};
 use klamm_core::broker::PushedMetrics;
-use klamm_core::collections::SortedMap;
-use klamm_core::wire::compress::BadCompression;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::wire::compress::BadCompression;
 use series::{Series, Unusable};
 
 /// What one page may decompress and format together. The clients after that are left out.

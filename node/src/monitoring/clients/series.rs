@@ -3,7 +3,7 @@
 use super::otlp::{CUMULATIVE, KeyValue, Metric, MetricsData, Number, Scalar};
 use crate::monitoring::http::metrics::{Labels, line};
 use bytes::Bytes;
-use klamm_core::collections::{SortedMap, SortedSet};
+use klamm_protocol::collections::{SortedMap, SortedSet};
 use prost::{DecodeError, Message as _};
 
 const PREFIX: &str = "kafka_client_";

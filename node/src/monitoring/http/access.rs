@@ -1,10 +1,10 @@
 //! What the sender of an HTTP request may see and change.
 
 use super::{Answer, StatusCode};
-use crate::security::audit::Refusals;
 use klamm_core::broker::SecurityEvent;
-use klamm_core::security::acl::{Acls, CLUSTER_NAME, Operation, ResourceType};
-use klamm_core::security::{Authorizer, Identity};
+use klamm_metadata::security::acl::{Acls, CLUSTER_NAME, Operation, ResourceType};
+use klamm_metadata::security::{Authorizer, Identity};
+use klamm_server::security::audit::Refusals;
 use std::sync::{Arc, LazyLock};
 
 /// Limits the rate at which denials are logged.

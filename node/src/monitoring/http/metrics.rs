@@ -4,8 +4,8 @@
 //! those libraries write, does not allow.
 
 use super::{Access, Answer, StatusCode};
-use crate::telemetry::latency::{BOUNDS_US, Counted};
-use klamm_core::collections::SortedMap;
+use klamm_protocol::collections::SortedMap;
+use klamm_sys::latency::{BOUNDS_US, Counted};
 use std::fmt::{Display, Write as _};
 use std::time::Duration;
 
@@ -211,7 +211,7 @@ fn escape(to: &mut String, value: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::latency::Histogram;
+    use klamm_sys::latency::Histogram;
 
     const LAG: Family = Family::gauge("lag", "How far");
 

@@ -7,7 +7,6 @@ pub mod metrics;
 pub(crate) mod protection;
 pub(crate) mod sender;
 
-pub use crate::security::http_client as client;
 use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{DefaultBodyLimit, Extension, State};
@@ -19,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+pub use klamm_net::http_client as client;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,8 +33,6 @@ pub use access::Access;
 pub use hyper::{Method, StatusCode};
 pub use protection::Protection;
 pub use sender::Sender;
-
-const LOG_TARGET: &str = "klamm::http";
 
 const TEXT: &str = "text/plain; charset=utf-8";
 /// Connections at once; who comes later waits to be accepted.
@@ -159,7 +157,7 @@ pub async fn serve_protected(listener: TcpListener, site: Arc<impl Site>, protec
         let (stream, ip) = match listener.accept().await {
             Ok((stream, peer)) => (stream, peer.ip()),
             Err(e) => {
-                warn!(target: LOG_TARGET, "cannot accept an HTTP connection: {e}");
+                warn!("cannot accept an HTTP connection: {e}");
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -172,7 +170,7 @@ pub async fn serve_protected(listener: TcpListener, site: Arc<impl Site>, protec
                     if let Some((stream, distrust)) = protection.handshake(tls, stream, ip).await {
                         tokio::select! {
                             biased;
-                            why = distrust.wait() => warn!(target: LOG_TARGET, %ip, "closed an HTTP connection: {why}"),
+                            why = distrust.wait() => warn!(%ip, "closed an HTTP connection: {why}"),
                             () = connection(stream, ip, router) => {}
                         }
                     }
@@ -211,7 +209,7 @@ async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin, ip: IpAddr, rou
         ended = timeout(GRACE, connection).await;
     }
     if let Ok(Err(e)) = ended {
-        debug!(target: LOG_TARGET, "HTTP connection failed: {e}");
+        debug!("HTTP connection failed: {e}");
     }
 }
 

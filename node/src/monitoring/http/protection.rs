@@ -2,16 +2,16 @@
 
 use super::sender::{Login, Sender};
 use super::{Access, Admission, Answer, Site};
-use crate::config::Config;
-use crate::config::protocol::{Protocol, Usage};
-use crate::config::scope::Scope;
-use crate::security::Distrust;
-use crate::security::audit::Refusals;
-use crate::security::tls::Tls;
-use crate::sys::host::kernel_host_name;
-use crate::sys::net::encrypted::{Socket, Stream};
 use axum::http::request::Parts;
-use klamm_core::security::Secret;
+use klamm_metadata::security::Secret;
+use klamm_net::config::Config;
+use klamm_net::config::protocol::{Protocol, Usage};
+use klamm_net::config::scope::Scope;
+use klamm_net::distrust::Distrust;
+use klamm_net::tls::Tls;
+use klamm_server::security::audit::Refusals;
+use klamm_sys::host::kernel_host_name;
+use klamm_sys::net::encrypted::{Socket, Stream};
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl Protection {
         let usage = Usage { name: LISTENER.to_owned(), ..Usage::default() };
         // As on a SASL_SSL listener, only the port's own `ssl.client.auth` applies.
         let tls = global.text("http.ssl.enable").eq_ignore_ascii_case("true").then(|| Tls::of_listener(&scope, Protocol::SaslSsl, usage));
-        let logins = crate::config::http_logins(&config.given)?;
+        let logins = klamm_net::config::http_logins(&config.given)?;
         let tls = tls.transpose().map_err(|why| format!("`http.ssl.enable`: {why}"))?;
         let advertised = config.listeners.advertised.iter().chain(&config.listeners.advertised_controllers).map(|it| it.host.clone());
         let listen = config.http.iter().filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()));

@@ -5,7 +5,7 @@ use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
 use axum::http::uri::Authority;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use klamm_core::security::Secret;
+use klamm_metadata::security::Secret;
 use std::net::IpAddr;
 
 /// The ends of host names that cannot be registered in the public DNS.

@@ -1,6 +1,6 @@
 //! The JSON response types: Burrow's (`core/internal/httpserver/structs.go`, `core/protocol`) and klamm's additions.
 
-use klamm_core::lag::{Cluster, Commit, GroupReport, Owner, PartitionReport, Point, Status, TimeLag};
+use klamm_client::lag::{Cluster, Commit, GroupReport, Owner, PartitionReport, Point, Status, TimeLag};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

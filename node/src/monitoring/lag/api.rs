@@ -9,16 +9,14 @@ use super::metrics;
 use super::routes::Call;
 use super::watch::Monitor;
 use crate::monitoring::http::{Access, Answer, LIFE_MAX, Site as _, StatusCode};
-use crate::telemetry::logging;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::lag::{Cluster, Commit, GroupReport, Owner};
-use klamm_core::time::Timestamp;
+use klamm_client::lag::{Cluster, Commit, GroupReport, Owner};
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::time::Timestamp;
+use klamm_sys::logging;
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use tracing::{Level, info};
-
-const LOG_TARGET: &str = "klamm::lag::api";
 
 const JSON: &str = "application/json";
 const HTML: &str = "text/html; charset=utf-8";
@@ -87,7 +85,7 @@ impl Monitor {
             _ => return self.not_found(request, "unknown log level"),
         };
         logging::change(wanted);
-        info!(target: LOG_TARGET, "log level set to {} by an HTTP request", log_level());
+        info!("log level set to {} by an HTTP request", log_level());
         self.ok(request, "set log level", Nothing {})
     }
 

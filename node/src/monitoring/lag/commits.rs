@@ -1,19 +1,18 @@
 //! Tails `__consumer_offsets` to get each offset commit with its timestamp.
 
-use crate::client::Connector;
-use crate::client::driver::Client;
-use crate::sys::clock::Clock;
-use klamm_core::client::TopicPartition;
-use klamm_core::client::consumer::{Command, Config, Consumer, Event, Isolation, Reset, Target};
-use klamm_core::client::io::{Address, Common};
-use klamm_core::id::Offset;
-use klamm_core::partition::OFFSETS_TOPIC;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::record::Record;
-use klamm_core::wire::records::coordinator::CoordinatorRecord;
+use klamm_client::consumer::{Command, Config, Consumer, Event, Isolation, Reset, Target};
+use klamm_client::io::Common;
+use klamm_net::client::Connector;
+use klamm_net::client::driver::Client;
+use klamm_protocol::address::Address;
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::record::Record;
+use klamm_protocol::wire::records::coordinator::CoordinatorRecord;
+use klamm_sys::clock::Clock;
 use std::collections::BTreeSet;
-
-const LOG_TARGET: &str = "klamm::lag::commits";
 
 /// Records taken at once.
 const RECORDS_AT_ONCE: usize = 5000;
@@ -75,7 +74,6 @@ impl Commits {
             }
             Event::Refused { error } => {
                 tracing::warn!(
-                    target: LOG_TARGET,
                     "cannot read `{OFFSETS_TOPIC}` ({}); allow Read on it, or commits between two polls are missed",
                     error.name()
                 );
@@ -110,9 +108,9 @@ fn committed(record: Record) -> Option<Committed> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::id::PartitionIndex;
-    use klamm_core::wire::record::Payload;
-    use klamm_core::wire::records::coordinator::{OffsetCommitKey, OffsetCommitValue};
+    use klamm_protocol::id::PartitionIndex;
+    use klamm_protocol::wire::record::Payload;
+    use klamm_protocol::wire::records::coordinator::{OffsetCommitKey, OffsetCommitValue};
 
     fn record((key, value): (bytes::Bytes, Option<bytes::Bytes>)) -> Record {
         Record { offset: Offset(1), timestamp: Timestamp(1), payload: Payload { key: Some(key), value, ..Payload::default() } }

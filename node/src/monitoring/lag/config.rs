@@ -3,8 +3,8 @@
 use super::file::ConfigFile;
 use super::notifier::Hook;
 use super::section::Section;
-use klamm_core::client::io::Address;
-use klamm_core::lag::Settings;
+use klamm_client::lag::Settings;
+use klamm_protocol::address::Address;
 use regex::Regex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;

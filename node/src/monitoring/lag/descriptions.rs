@@ -2,16 +2,16 @@
 
 use super::look::{Offsets, committed};
 use super::owners;
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::Address;
-use klamm_core::lag::Owner;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
-use klamm_core::wire::api::describe_groups::DescribeGroupsRequest;
-use klamm_core::wire::api::describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup};
-use klamm_core::wire::api::share_group_describe::ShareGroupDescribeRequest;
-use klamm_core::wire::api::streams_group_describe::StreamsGroupDescribeRequest;
+use klamm_client::lag::Owner;
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
+use klamm_protocol::wire::api::describe_groups::DescribeGroupsRequest;
+use klamm_protocol::wire::api::describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup};
+use klamm_protocol::wire::api::share_group_describe::ShareGroupDescribeRequest;
+use klamm_protocol::wire::api::streams_group_describe::StreamsGroupDescribeRequest;
+use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 
 /// The owners in groups of the type `kind`, in lower case.

@@ -1,4 +1,4 @@
-//! Sends notifications about unhealthy groups by HTTP or email. [`klamm_core::lag::notify`] decides when.
+//! Sends notifications about unhealthy groups by HTTP or email. [`klamm_client::lag::notify`] decides when.
 
 use super::answers::GroupStatus;
 use super::mail::Relay;
@@ -8,10 +8,10 @@ use super::turns::{Group, Turns};
 use super::watch::Monitor;
 use crate::monitoring::http::Method;
 use crate::monitoring::http::client::{Client, Question, origin, requested_pause};
-use crate::security::tls::Trust;
-use klamm_core::collections::{SharedSort as _, SortedMap, SortedSet};
-use klamm_core::lag::Status;
-use klamm_core::lag::notify::{Notice, Notifier};
+use klamm_client::lag::Status;
+use klamm_client::lag::notify::{Notice, Notifier};
+use klamm_net::tls::Trust;
+use klamm_protocol::collections::{SharedSort as _, SortedMap, SortedSet};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::AssertUnwindSafe;
@@ -20,8 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, warn};
-
-const LOG_TARGET: &str = "klamm::lag::hook";
 
 /// The default template for mail.
 const MAIL_TEMPLATE: &str = "Subject: {{ group }} in {{ cluster }}: {{ result.status }}
@@ -113,9 +111,9 @@ impl Bell {
             self.turns.on_sent(&due.group, &due.notice, outcome.is_ok());
             let (name, (cluster, group)) = (&self.hook.name, &due.group);
             match outcome {
-                Ok(()) => debug!(target: LOG_TARGET, "notifier.{name}: sent a notification for group {group:?} in cluster {cluster:?}"),
+                Ok(()) => debug!("notifier.{name}: sent a notification for group {group:?} in cluster {cluster:?}"),
                 Err(Failure::Other(why)) => {
-                    warn!(target: LOG_TARGET, "notifier.{name}: cannot send a notification for group {group:?} in cluster {cluster:?}: {why}");
+                    warn!("notifier.{name}: cannot send a notification for group {group:?} in cluster {cluster:?}: {why}");
                     self.postpone(&due);
                 }
                 Err(Failure::RateLimited(pause)) => {
@@ -123,7 +121,7 @@ impl Bell {
                     tokio::time::sleep(pause).await;
                     // The groups are evaluated again, so that the rest is current and new incidents do not wait for it.
                     if began.elapsed() >= self.hook.interval {
-                        warn!(target: LOG_TARGET, "notifier.{name}: the receiver limits its rate; postponing {} notification(s)", queue.len());
+                        warn!("notifier.{name}: the receiver limits its rate; postponing {} notification(s)", queue.len());
                         return queue.iter().for_each(|due| self.postpone(due));
                     }
                 }

@@ -1,10 +1,10 @@
 //! Saves the monitor's history across restarts, in one file that is replaced atomically.
 
 use super::watch::Monitor;
-use klamm_core::client::TopicPartition;
-use klamm_core::id::Offset;
-use klamm_core::lag::Past;
-use klamm_core::time::Timestamp;
+use klamm_client::lag::Past;
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::topic::TopicPartition;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -5,20 +5,20 @@
 use super::config::{Groups, Watched};
 use super::descriptions;
 use super::tails::Tails;
-use crate::client::Connector;
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::io::Address;
-use klamm_core::client::{Topic, TopicPartition};
-use klamm_core::controller::name;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, Offset, PartitionIndex};
-use klamm_core::lag::Look;
-use klamm_core::protocol::{ApiKey, Request, Response};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::list_groups::{ListGroupsRequest, ListedGroup};
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
-use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use klamm_client::lag::Look;
+use klamm_net::client::Connector;
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::topic::name;
+use klamm_protocol::topic::{Topic, TopicPartition};
+use klamm_protocol::wire::api::list_groups::{ListGroupsRequest, ListedGroup};
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
+use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
+use klamm_protocol::{ApiKey, Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ impl Looker {
         self.brokers = metadata.brokers.iter().map(address).collect();
         let topics = looked.look.topics.insert(topics(&metadata));
         self.tails.retain(|part| topics.contains_key(&part.topic));
-        let offsets = metadata.topics.iter().filter(|topic| topic.name.as_deref() == Some(name::CONSUMER_OFFSETS));
+        let offsets = metadata.topics.iter().filter(|topic| topic.name.as_deref() == Some(name::OFFSETS_TOPIC));
         self.hides_groups = offsets.flat_map(|topic| &topic.partitions).any(|partition| partition.leader_id.0 < 0);
         for (leader, parts) in parts_by_leader(&metadata) {
             for parts in parts.chunks(PARTITIONS_AT_ONCE) {
@@ -227,7 +227,7 @@ fn address(broker: &MetadataResponseBroker) -> Address {
 
 /// The topics, and how many partitions each has; `None` for one of which nothing is told now.
 fn topics(metadata: &MetadataResponse) -> BTreeMap<Topic, Option<usize>> {
-    let topic = |topic: &klamm_core::wire::api::metadata::MetadataResponseTopic| {
+    let topic = |topic: &klamm_protocol::wire::api::metadata::MetadataResponseTopic| {
         Some((topic.name.as_deref()?.into(), topic.error_code.is_none().then_some(topic.partitions.len())))
     };
     metadata.topics.iter().filter_map(topic).collect()

@@ -2,9 +2,9 @@
 
 use super::notifier::{AuthType, Mail, Security};
 use super::template::Rendered;
-use crate::security::tls::Trust;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use klamm_net::tls::Trust;
 use lettre::Message;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::{Credentials, Mechanism};

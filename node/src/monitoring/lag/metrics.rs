@@ -2,8 +2,8 @@
 
 use super::watch::{Monitor, Seen};
 use crate::monitoring::http::metrics::{Family, Hidden, Page, seconds};
-use klamm_core::lag::{Cluster, GroupReport, Status};
-use klamm_core::time::Timestamp;
+use klamm_client::lag::{Cluster, GroupReport, Status};
+use klamm_protocol::time::Timestamp;
 use std::time::Duration;
 
 const LAG_TOTAL: Family = Family::gauge("burrow_kafka_consumer_lag_total", "The sum of all partition current lag values for the group");

@@ -1,8 +1,8 @@
 //! Works out which group member owns each partition.
 
-use klamm_core::client::TopicPartition;
-use klamm_core::wire::api::{consumer_group_describe, describe_groups, share_group_describe, streams_group_describe};
-use klamm_core::wire::records::consumer::ConsumerProtocolAssignment;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::{consumer_group_describe, describe_groups, share_group_describe, streams_group_describe};
+use klamm_protocol::wire::records::consumer::ConsumerProtocolAssignment;
 use std::collections::BTreeMap;
 
 /// The owners in a group of the classic protocol. The assignment is the members' own affair; what cannot be read owns nothing.
@@ -69,8 +69,8 @@ pub(crate) fn streams<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::id::PartitionIndex;
-    use klamm_core::wire::api::consumer_group_describe::{Assignment, Member, TopicPartitions};
+    use klamm_protocol::id::PartitionIndex;
+    use klamm_protocol::wire::api::consumer_group_describe::{Assignment, Member, TopicPartitions};
 
     #[test]
     fn a_member_of_the_new_protocol_owns_what_its_coordinator_says() {

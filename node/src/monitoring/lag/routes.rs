@@ -10,7 +10,7 @@ use axum::extract::{Extension, Path, State};
 use axum::http::header::ORIGIN;
 use axum::http::request::Parts;
 use axum::routing::{MethodFilter, on};
-use klamm_core::security::acl::{Operation, ResourceType};
+use klamm_metadata::security::acl::{Operation, ResourceType};
 use serde::Deserialize;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Reads sections of a TOML file the way Burrow does: keys in any case, numbers and booleans also in quotes, and environment variables such as
 //! `BURROW_NOTIFIER_MAIL_PASSWORD` taking precedence. Errors name keys, never values, which may be secrets.
 
-use klamm_core::collections::SortedMap;
+use klamm_protocol::collections::SortedMap;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::str::FromStr;

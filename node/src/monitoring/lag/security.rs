@@ -1,11 +1,11 @@
 //! Reads Burrow's `[tls.NAME]` and `[sasl.NAME]` sections. Their files are read only if another section uses them.
 
 use super::section::Section;
-use crate::security::connector::Credentials;
-use crate::security::tls::{Settings, Source, Store, Tls, Verify};
-use klamm_core::collections::SortedMap;
-use klamm_core::security::Secret;
-use klamm_core::security::sasl::{Login, Mechanism};
+use klamm_metadata::security::Secret;
+use klamm_metadata::security::sasl::{Login, Mechanism};
+use klamm_net::connector::Credentials;
+use klamm_net::tls::{Settings, Source, Store, Tls, Verify};
+use klamm_protocol::collections::SortedMap;
 use serde_json::{Value, json};
 
 /// The sections by lowercase name.

@@ -3,15 +3,15 @@
 //! A consumer commits the offset after the last record that it received, so it may never reach the log end offset. Records of an open
 //! transaction count as records. If a partition cannot be fetched, its records end at its log end offset.
 
-use crate::client::admin::Admin;
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::Address;
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::Offset;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use klamm_core::wire::batch::Batch;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Offset;
+use klamm_protocol::topic::TopicPartition;
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::{Request, Response};
 use std::ops::Range;
 
 /// Enough for a marker, which takes 78 bytes. So a partition without transactions costs at most this much per poll.

@@ -1,7 +1,7 @@
 //! The order in which a notifier sends what is due, so that a receiver that takes only some messages hears of every group.
 
-use klamm_core::collections::SortedMap;
-use klamm_core::lag::notify::Notice;
+use klamm_client::lag::notify::Notice;
+use klamm_protocol::collections::SortedMap;
 
 /// A cluster and one of its groups.
 pub(super) type Group = (String, String);
@@ -54,7 +54,7 @@ impl Turn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::time::Timestamp;
+    use klamm_protocol::time::Timestamp;
 
     #[test]
     fn a_receiver_that_takes_two_messages_a_round_hears_of_every_group_in_turn() {

@@ -4,17 +4,15 @@ use super::commits::{Commits, Committed};
 use super::config::{Config, Watched};
 use super::file::Details;
 use super::look::{Looked, Looker};
-use crate::client::Connector;
-use crate::sys::clock::Clock;
-use klamm_core::collections::SortedMap;
-use klamm_core::lag::{Cluster, Look};
-use klamm_core::partition::OFFSETS_TOPIC;
-use klamm_core::time::{Instant, Timestamp};
+use klamm_client::lag::{Cluster, Look};
+use klamm_net::client::Connector;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::time::{Instant, Timestamp};
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_sys::clock::Clock;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tracing::{info, warn};
-
-const LOG_TARGET: &str = "klamm::lag::watch";
 
 /// How long a first look at the groups waits for what is read of the log of commits.
 const COMMITS_WAIT: Duration = Duration::from_secs(20);
@@ -210,8 +208,8 @@ impl Watcher {
         drop(seen);
         // Once, and not every ten seconds.
         match (before, failed) {
-            (None, Some(why)) => warn!(target: LOG_TARGET, "polling of cluster `{}` is incomplete: {why}", self.name),
-            (Some(_), None) => info!(target: LOG_TARGET, "polling of cluster `{}` has recovered", self.name),
+            (None, Some(why)) => warn!("polling of cluster `{}` is incomplete: {why}", self.name),
+            (Some(_), None) => info!("polling of cluster `{}` has recovered", self.name),
             (None, None) | (Some(_), Some(_)) => {}
         }
     }

@@ -1,7 +1,7 @@
 //! The metrics of stalled, slow and full log directories.
 
 use crate::monitoring::http::metrics::{Family, Page};
-use klamm_core::controller::DirCondition;
+use klamm_metadata::controller::DirCondition;
 use std::time::Duration;
 
 const CONDITION: Family = Family::gauge("klamm_log_dir_condition", "1 for the current condition of the log directory, 0 for the others");

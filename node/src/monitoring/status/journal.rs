@@ -1,7 +1,7 @@
 //! The metrics of the log directories' write-ahead journals.
 
 use crate::monitoring::http::metrics::{Family, Page};
-use crate::server::node::Viewer;
+use klamm_server::Viewer;
 
 const COMMITS: Family = Family::counter("klamm_journal_commits_total", "Number of journal commits; each is one write and one sync");
 const ENTRIES: Family = Family::counter("klamm_journal_entries_total", "Number of partition syncs that journal commits have served");
@@ -15,7 +15,7 @@ const CHECKPOINTS: Family =
 
 pub(super) fn add(page: &mut Page, viewer: &Viewer) {
     for (path, counters) in viewer.journals() {
-        let dir = crate::config::absolute(path);
+        let dir = klamm_net::config::absolute(path);
         for (family, counter) in [
             (&COMMITS, &counters.commits),
             (&ENTRIES, &counters.entries),

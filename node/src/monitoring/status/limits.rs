@@ -1,7 +1,7 @@
 //! The metrics of the limits on groups, producer ids, transactions and partitions.
 
 use crate::monitoring::http::metrics::{Family, Page};
-use klamm_core::config::limits::{Limits, Usage};
+use klamm_config::limits::{Limits, Usage};
 
 const MEMORY: Family = Family::gauge(
     "klamm_node_memory_bytes",

@@ -2,14 +2,14 @@
 
 use crate::monitoring::http::sender::Login;
 use crate::monitoring::http::{Access, Admission, Sender};
-use crate::security::Security;
 use klamm_core::broker::View;
-use klamm_core::id::Offset;
-use klamm_core::security::acl::Acls;
-use klamm_core::security::sasl::Mechanism;
-use klamm_core::security::scram::{Credential, Scram};
-use klamm_core::security::{Authorizer, Identity, Secret};
-use klamm_core::time::Timestamp;
+use klamm_metadata::security::acl::Acls;
+use klamm_metadata::security::sasl::Mechanism;
+use klamm_metadata::security::scram::{Credential, Scram};
+use klamm_metadata::security::{Authorizer, Identity, Secret};
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Timestamp;
+use klamm_server::security::Security;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 

@@ -2,8 +2,8 @@
 //! others begin with `klamm_`. All are listed in `docs/reference/metrics.md`.
 
 use crate::monitoring::http::metrics::{Family, Hidden, Page};
-use crate::telemetry::latency::{Counted, Meter};
 use klamm_core::broker::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, Traffic, TransactionGauges};
+use klamm_sys::latency::{Counted, Meter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -239,9 +239,9 @@ pub(super) fn add_syncs(page: &mut Page, dir: &str, syncs: &Counted) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::error::ErrorCode;
-    use klamm_core::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex};
-    use klamm_core::protocol::ApiKey;
+    use klamm_protocol::ApiKey;
+    use klamm_protocol::error::ErrorCode;
+    use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex};
     use std::time::Duration;
 
     /// A node of which everything can be told.

@@ -18,10 +18,6 @@ use crate::monitoring::http::metrics::{PROMETHEUS, Page};
 use crate::monitoring::http::sender::Login;
 use crate::monitoring::http::{self, Access, Admission, Answer, Method, Protection, Request, Sender, Site, StatusCode};
 use crate::monitoring::lag::{self, Watcher};
-use crate::server::node::Viewer;
-use crate::sys::clock::Clock;
-use crate::sys::fs::Disk;
-use crate::telemetry::latency::Histogram;
 use axum::Router;
 use axum::extract::{Extension, State};
 use axum::response::{IntoResponse as _, Redirect};
@@ -29,8 +25,12 @@ use axum::routing::get;
 use bytes::Bytes;
 use hyper::header::CONTENT_TYPE;
 use klamm_core::broker::View;
-use klamm_core::client::io::Address;
-use klamm_core::security::acl::Operation;
+use klamm_metadata::security::acl::Operation;
+use klamm_protocol::address::Address;
+use klamm_server::Viewer;
+use klamm_sys::clock::Clock;
+use klamm_sys::fs::Disk;
+use klamm_sys::latency::Histogram;
 use logins::Logins;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
@@ -87,7 +87,7 @@ impl Status {
     /// Of a node that has these log directories and is about to start.
     #[must_use]
     pub fn new<'a>(disks: impl IntoIterator<Item = &'a (PathBuf, Disk)>) -> Self {
-        let syncs = disks.into_iter().map(|(path, disk)| (crate::config::absolute(path), disk.syncs()));
+        let syncs = disks.into_iter().map(|(path, disk)| (klamm_net::config::absolute(path), disk.syncs()));
         Self { syncs: syncs.collect(), ..Self::default() }
     }
 

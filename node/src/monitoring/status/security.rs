@@ -1,10 +1,10 @@
 //! The metrics of certificates, logins, ACLs and quotas.
 
 use crate::monitoring::http::metrics::{Family, Hidden, Page};
-use crate::security::Security;
-use crate::security::tls::Tls;
 use klamm_core::broker::SecurityCounts;
-use klamm_core::collections::{SharedSort as _, SortedMap};
+use klamm_net::tls::Tls;
+use klamm_protocol::collections::{SharedSort as _, SortedMap};
+use klamm_server::security::Security;
 
 const EXPIRY: Family = Family::gauge(
     "klamm_tls_certificate_expiry_timestamp_seconds",

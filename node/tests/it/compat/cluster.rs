@@ -3,8 +3,8 @@
 use super::{eventually, path};
 use crate::clients::address;
 use crate::process::{Process, Site};
-use klamm::client::admin::Admin;
-use klamm_core::client::io::Address;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::address::Address;
 use rustix::process::Signal;
 use std::net::TcpListener;
 use std::process::Command;

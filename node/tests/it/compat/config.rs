@@ -1,8 +1,8 @@
 //! Configuration keys of the node and of the lag monitor.
 
 use super::{of_all_releases, recorded};
-use klamm::lag::ConfigFile;
-use klamm_core::config::{Class, class, group, topic};
+use klamm::monitoring::lag::ConfigFile;
+use klamm_config::{Class, class, group, topic};
 
 #[test]
 fn released_keys_are_known() {

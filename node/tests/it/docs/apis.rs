@@ -2,10 +2,10 @@
 
 use super::{assert_page_is_current, table};
 use crate::node::{Folder, ask, at, start, stop};
-use klamm_core::protocol::ApiKey;
-use klamm_core::protocol::Response;
-use klamm_core::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use klamm_core::wire::api::metadata::MetadataRequest;
+use klamm_protocol::ApiKey;
+use klamm_protocol::Response;
+use klamm_protocol::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use klamm_protocol::wire::api::metadata::MetadataRequest;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reference_is_current() {

@@ -1,8 +1,8 @@
 //! Generates `docs/reference/config.md` from the tables of configuration keys.
 
 use super::{assert_page_is_current, table};
-use klamm::config::given::Given;
-use klamm_core::config::{Class, Key, Valid, broker, class, dynamic, group, ineffective, known, topic};
+use klamm_config::{Class, Key, Valid, broker, class, dynamic, group, ineffective, known, topic};
+use klamm_net::config::given::Given;
 
 #[test]
 fn reference_is_current() {
@@ -97,10 +97,10 @@ fn default(key: &Key) -> String {
 
 /// The defaults that the node supplies in place of those in the table of keys, which are Kafka's.
 fn node_default(name: &str) -> Option<String> {
-    let config = klamm::config::read(Given::default()).expect("an empty configuration is valid").config;
+    let config = klamm_net::config::read(Given::default()).expect("an empty configuration is valid").config;
     let roles = [("broker", config.roles.broker), ("controller", config.roles.controller)];
     let value = match name {
-        "listeners" => klamm::config::listeners::DEFAULT.to_owned(),
+        "listeners" => klamm_net::config::listeners::DEFAULT.to_owned(),
         "node.id" => config.node.to_string(),
         "process.roles" => roles.iter().filter(|(_, is_set)| *is_set).map(|(role, _)| *role).collect::<Vec<_>>().join(","),
         _ => return None,
@@ -125,5 +125,5 @@ fn description(key: &Key) -> String {
 fn prevents_startup(name: &str) -> bool {
     let mut given = Given::default();
     given.option(&format!("{name}=example")).expect("key=value");
-    klamm::config::read(given).is_err()
+    klamm_net::config::read(given).is_err()
 }

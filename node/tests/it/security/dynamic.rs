@@ -3,8 +3,8 @@
 use super::{PLAIN_MODULE, assert_contains, authority, certificate, execute, klamm, openssl, read, site_with_certificates};
 use crate::preflight::{SEGMENT, contents, feature, segment};
 use crate::process::{Process, Site};
-use klamm_core::controller::record::Record;
-use klamm_core::wire::records::metadata::ConfigRecord;
+use klamm_metadata::controller::record::Record;
+use klamm_protocol::wire::records::metadata::ConfigRecord;
 use rustix::process::Signal;
 
 const MUTUAL: &str = "ssl.keystore.location=node.pem\nssl.truststore.location=both.crt\nssl.client.auth=required\n";

@@ -4,8 +4,8 @@ use super::{AUTHORIZER, NODE, assert_contains, authority, klamm, read, site_with
 use crate::process::{Process, Site};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use klamm::clock::Clock;
-use klamm::http::{self, Answer, Request, StatusCode};
+use klamm::monitoring::http::{self, Answer, Request, StatusCode};
+use klamm_sys::clock::Clock;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};

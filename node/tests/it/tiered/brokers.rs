@@ -5,8 +5,10 @@ use super::{FAST, Tiered, block_on};
 use crate::commands::parse;
 use crate::node::ask;
 use crate::process::Site;
-use klamm_core::id::{BrokerId, PartitionIndex};
-use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
+use klamm_protocol::id::{BrokerId, PartitionIndex};
+use klamm_protocol::wire::api::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

@@ -2,10 +2,10 @@
 
 use super::mock::{Mock, Op};
 use super::{EARLIEST_LOCAL, Tiered};
-use klamm_core::config::remote::ID;
-use klamm_core::controller::image::ResourceKind;
-use klamm_core::controller::{Change, Image, Record};
-use klamm_core::wire::records::metadata::ConfigRecord;
+use klamm_config::remote::ID;
+use klamm_metadata::controller::image::ResourceKind;
+use klamm_metadata::controller::{Change, Image, Record};
+use klamm_protocol::wire::records::metadata::ConfigRecord;
 use serde_json::json;
 
 /// Creates tiered topics of one partition, and waits until each has its manifest. Returns their names.

@@ -2,10 +2,10 @@
 
 use super::{EARLIEST, EARLIEST_LOCAL, FIRST_TIME, LAST_TIERED, Tiered, block_on, count_files};
 use crate::node::ask;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, PartitionIndex};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, PartitionIndex};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use klamm_protocol::{Request, Response};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 

@@ -2,7 +2,7 @@
 
 use super::{EARLIEST, EARLIEST_LOCAL, LAST_TIERED, Tiered};
 use crate::process::Site;
-use klamm_core::remote::Generation;
+use klamm_log::remote::Generation;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -2,9 +2,9 @@
 
 use super::{Tiered, block_on};
 use crate::node::ask;
-use klamm_core::id::{BrokerId, Offset};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_protocol::{Request, Response};
 use rustix::process::Signal;
 use std::time::Duration;
 

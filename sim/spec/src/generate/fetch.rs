@@ -6,9 +6,9 @@ use crate::model::TopicPartition;
 use crate::model::admin::Operation;
 use crate::model::log::LONG_POLL_MS;
 use crate::model::transactions::NO_PRODUCER;
-use klamm_core::id::{BrokerId, LeaderEpoch, PartitionIndex};
-use klamm_core::protocol::ApiKey;
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic};
+use klamm_protocol::ApiKey;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic};
 use std::time::Duration;
 
 const UNLIMITED: i32 = 1 << 20;

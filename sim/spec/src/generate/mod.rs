@@ -12,8 +12,8 @@ mod transactions;
 use crate::client::{Client, Outcome, To};
 use crate::model::TopicPartition;
 use crate::transport::LocalFuture;
-use klamm_core::id::{PartitionIndex, Uuid};
-use klamm_core::protocol::ApiKey;
+use klamm_protocol::ApiKey;
+use klamm_protocol::id::{PartitionIndex, Uuid};
 
 #[derive(Debug)]
 pub(crate) struct Action {
@@ -31,7 +31,7 @@ macro_rules! actions {
         &[$($crate::generate::Action {
             name: stringify!($run),
             weight: $weight,
-            api: klamm_core::protocol::ApiKey::$api,
+            api: klamm_protocol::ApiKey::$api,
             run: |client| Box::pin($run(client)),
         }),*]
     };

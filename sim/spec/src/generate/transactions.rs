@@ -6,16 +6,16 @@ use crate::model::admin::{Operation, Resource};
 use crate::model::differences::Difference;
 use crate::model::transactions::{NO_PRODUCER, Producer, State};
 use crate::model::{Model, TopicPartition};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{ProducerEpoch, ProducerId};
-use klamm_core::protocol::ApiKey;
-use klamm_core::wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
-use klamm_core::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
-use klamm_core::wire::api::describe_transactions::DescribeTransactionsRequest;
-use klamm_core::wire::api::end_txn::EndTxnRequest;
-use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_core::wire::api::list_transactions::ListTransactionsRequest;
-use klamm_core::wire::api::txn_offset_commit::TxnOffsetCommitRequest;
+use klamm_protocol::ApiKey;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{ProducerEpoch, ProducerId};
+use klamm_protocol::wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
+use klamm_protocol::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
+use klamm_protocol::wire::api::describe_transactions::DescribeTransactionsRequest;
+use klamm_protocol::wire::api::end_txn::EndTxnRequest;
+use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
+use klamm_protocol::wire::api::list_transactions::ListTransactionsRequest;
+use klamm_protocol::wire::api::txn_offset_commit::TxnOffsetCommitRequest;
 
 pub(super) const ACTIONS: &[Action] = actions![
     3 InitProducerId init_producer,

@@ -2,8 +2,8 @@
 
 use super::Model;
 use super::rule::{Api, Call, Rule, Verdict};
-use klamm_core::protocol::{ApiKey, Request, Response};
-use klamm_core::wire::api;
+use klamm_protocol::wire::api;
+use klamm_protocol::{ApiKey, Request, Response};
 
 /// A [`Rule`] for a request of any type.
 pub(crate) trait AnyRule {

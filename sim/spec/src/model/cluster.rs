@@ -1,10 +1,10 @@
 //! The facts that a sequence reads from the cluster before it starts. The model takes them as given.
 
-use klamm_core::id::{BrokerId, PartitionIndex};
-use klamm_core::protocol::ApiKey;
-use klamm_core::wire::api::api_versions::ApiVersionsResponse;
-use klamm_core::wire::api::describe_configs::DescribeConfigsResourceResult;
-use klamm_core::wire::api::metadata::MetadataResponseBroker;
+use klamm_protocol::ApiKey;
+use klamm_protocol::id::{BrokerId, PartitionIndex};
+use klamm_protocol::wire::api::api_versions::ApiVersionsResponse;
+use klamm_protocol::wire::api::describe_configs::DescribeConfigsResourceResult;
+use klamm_protocol::wire::api::metadata::MetadataResponseBroker;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 

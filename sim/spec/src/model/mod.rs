@@ -14,7 +14,7 @@ pub(crate) mod share;
 pub(crate) mod transactions;
 
 use cluster::Cluster;
-use klamm_core::id::{BrokerId, LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 

@@ -1,10 +1,10 @@
 //! The form of a rule, and helpers for the fields in which a broker has a choice.
 
 use super::Model;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::BrokerId;
-use klamm_core::protocol::{ApiKey, Request, Response};
-use klamm_core::time::{Now, Timestamp};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::time::{Now, Timestamp};
+use klamm_protocol::{ApiKey, Request, Response};
 
 /// Connects a request type with its response type. The table in `apis` implements it.
 pub(crate) trait Api: Clone + Into<Request> {

@@ -6,15 +6,17 @@ use super::differences::KafkaDefect;
 use super::log::Log;
 use super::rule::{Call, Rejection, Rule, Verdict, check, message, require};
 use super::{Model, TopicPartition};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{LeaderEpoch, Offset};
-use klamm_core::wire::Records;
-use klamm_core::wire::api::describe_share_group_offsets::{
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::wire::Records;
+use klamm_protocol::wire::api::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, DescribeShareGroupOffsetsResponseGroup,
     DescribeShareGroupOffsetsResponsePartition, DescribeShareGroupOffsetsResponseTopic,
 };
-use klamm_core::wire::api::share_acknowledge::{self, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse};
-use klamm_core::wire::api::share_fetch::{
+use klamm_protocol::wire::api::share_acknowledge::{
+    self, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse,
+};
+use klamm_protocol::wire::api::share_fetch::{
     AcknowledgementBatch, PartitionData, ShareFetchRequest, ShareFetchResponse, ShareFetchableTopicResponse,
 };
 use std::collections::BTreeMap;

@@ -3,13 +3,14 @@
 use super::replay::Replay;
 use super::transactions::{State, Status};
 use bytes::Bytes;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::Offset;
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::{OFFSETS_TOPIC, PartitionId};
-use klamm_core::wire::record::Payload;
-use klamm_core::wire::records::coordinator::CoordinatorRecord;
-use klamm_core::wire::records::transaction;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::Offset;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::record::Payload;
+use klamm_protocol::wire::records::coordinator::CoordinatorRecord;
+use klamm_protocol::wire::records::transaction;
 
 /// For requests that were still in flight, and for the commit of the expiry.
 const SLACK_MS: i64 = 3_000;

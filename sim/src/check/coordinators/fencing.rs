@@ -2,11 +2,11 @@
 
 use super::requests::{Kind, Operation, Outcome, outcomes};
 use super::transactions::{Producer, State, Status, Transactions};
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{ConnId, CorrelationId, LeaderEpoch};
-use klamm_core::invariant::Verdict;
-use klamm_core::protocol::{ApiKey, Response};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{ConnId, CorrelationId, LeaderEpoch};
+use klamm_protocol::{ApiKey, Response};
 
 /// A request that a node has received.
 #[derive(Debug)]
@@ -91,7 +91,11 @@ impl Fencing {
                 }
                 let unknown = (!is_fresh).then(|| State::of(None));
                 if !states.iter().rev().chain(&unknown).any(|state| operation.is_explained(&outcome, state)) {
-                    return Err(format!("{}, which no committed state explains [{}]", request(), crate::show::or_none(states.last())));
+                    return Err(format!(
+                        "{}, which no committed state explains [{}]",
+                        request(),
+                        klamm_explore::show::or_none(states.last())
+                    ));
                 }
             }
         }

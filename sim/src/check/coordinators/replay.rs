@@ -2,15 +2,15 @@
 
 use crate::model::reference::records_of;
 use bytes::Bytes;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{Offset, ProducerId};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::OFFSETS_TOPIC;
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::record::Payload;
-use klamm_core::wire::records::coordinator::{ConsumerGroupMetadataKey, CoordinatorRecord, GroupMetadataKey};
-use klamm_core::wire::records::marker::Marker;
-use klamm_core::wire::records::transaction;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{Offset, ProducerId};
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::Payload;
+use klamm_protocol::wire::records::coordinator::{ConsumerGroupMetadataKey, CoordinatorRecord, GroupMetadataKey};
+use klamm_protocol::wire::records::marker::Marker;
+use klamm_protocol::wire::records::transaction;
 
 /// By key, and by the producer whose open transaction has the record, or `ProducerId::NONE`.
 #[derive(Clone, Debug, Default)]

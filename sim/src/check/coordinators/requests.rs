@@ -2,9 +2,9 @@
 
 use super::transactions::{Producer, State, Status};
 use klamm_core::broker::batches_of;
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{PartitionIndex, ProducerId};
-use klamm_core::protocol::{Request, Response};
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{PartitionIndex, ProducerId};
+use klamm_protocol::{Request, Response};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {

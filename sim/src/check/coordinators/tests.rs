@@ -1,13 +1,14 @@
 use super::replay::Replay;
 use super::transactions::{State, Transactions};
 use bytes::Bytes;
-use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
-use klamm_core::partition::{OFFSETS_TOPIC, PartitionId};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::records::marker::Marker;
-use klamm_core::wire::records::transaction::{PartitionsSchema, TransactionLogValue};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::records::marker::Marker;
+use klamm_protocol::wire::records::transaction::{PartitionsSchema, TransactionLogValue};
 
 const PARTITION: PartitionId = PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) };
 const PRODUCER: ProducerId = ProducerId(7);

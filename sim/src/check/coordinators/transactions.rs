@@ -1,12 +1,12 @@
 //! Transactions, as the committed records of `__transaction_state` and of their partitions show them. The two must agree at every commit.
 
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{PartitionIndex, ProducerEpoch, ProducerId};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::PartitionId;
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::records::marker::Marker;
-use klamm_core::wire::records::transaction::TransactionLogValue;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::records::marker::Marker;
+use klamm_protocol::wire::records::transaction::TransactionLogValue;
 use std::fmt;
 
 pub(super) type Producer = (ProducerId, ProducerEpoch);
@@ -142,7 +142,7 @@ impl Transactions {
             return Ok(());
         }
         let what = marker.map_or("transactional batch", |marker| if marker.is_commit { "commit marker" } else { "abort marker" });
-        let (offset, epoch, state) = (header.base_offset, producer.1.0, crate::show::or_none(history.last()));
+        let (offset, epoch, state) = (header.base_offset, producer.1.0, klamm_explore::show::or_none(history.last()));
         Err(format!("the {what} at offset {offset}, of epoch {epoch}, does not belong to its coordinator's transaction [{state}]"))
     }
 

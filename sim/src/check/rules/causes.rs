@@ -5,15 +5,15 @@
 use super::Rule;
 use super::facts::{Facts, Leadership, node_of, ns};
 use crate::plan::bounds::REQUEST_TIMEOUT;
-use crate::show;
 use crate::world::health::Outage;
-use klamm_core::collections::SortedMap;
-use klamm_core::controller::Image;
-use klamm_core::controller::directory::UNASSIGNED;
-use klamm_core::controller::image::Partition;
-use klamm_core::id::BrokerId;
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::PartitionId;
+use klamm_explore::show;
+use klamm_metadata::controller::Image;
+use klamm_metadata::controller::directory::UNASSIGNED;
+use klamm_metadata::controller::image::Partition;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::id::PartitionId;
 use std::time::Duration;
 
 const TWO_LONG_POLLS: Duration = Duration::from_secs(1);

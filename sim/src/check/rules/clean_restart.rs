@@ -2,10 +2,10 @@
 
 use super::facts::Facts;
 use super::{Exchange, Rule};
-use klamm_core::collections::SortedMap;
-use klamm_core::id::BrokerId;
-use klamm_core::invariant::Verdict;
-use klamm_core::protocol::{Request, Response};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::{Request, Response};
 
 #[derive(Debug, Default)]
 pub(super) struct CleanRestart {

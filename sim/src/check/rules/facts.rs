@@ -5,11 +5,11 @@ use crate::plan::current::Plan;
 use crate::workload::operation::Operations;
 use crate::world::health::Health;
 use klamm_core::broker::View;
-use klamm_core::collections::SortedMap;
-use klamm_core::controller::Image;
-use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
-use klamm_core::partition::METADATA_TOPIC;
-use klamm_core::protocol::{ApiKey, Request, RequestHeader};
+use klamm_log::partition::METADATA_TOPIC;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_protocol::{ApiKey, Request, RequestHeader};
 use std::ops::Deref;
 use std::time::Duration;
 

@@ -19,11 +19,11 @@ pub(super) use facts::Run;
 use decisions::Decisions;
 use facts::{Facts, Leadership};
 use klamm_core::broker::{Effect, Input, View};
-use klamm_core::collections::SortedMap;
-use klamm_core::controller::Image;
-use klamm_core::id::{ConnId, CorrelationId};
-use klamm_core::invariant::Verdict;
-use klamm_core::protocol::{Request, RequestHeader, Response};
+use klamm_metadata::controller::Image;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{ConnId, CorrelationId};
+use klamm_protocol::{Request, RequestHeader, Response};
 use std::collections::VecDeque;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 

@@ -2,11 +2,11 @@
 
 use super::facts::Facts;
 use super::{Exchange, Rule};
-use klamm_core::controller::Image;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::Offset;
-use klamm_core::invariant::Verdict;
-use klamm_core::protocol::{Request, Response};
+use klamm_metadata::controller::Image;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Offset;
+use klamm_protocol::{Request, Response};
 
 #[derive(Debug, Default)]
 pub(super) struct Placement {

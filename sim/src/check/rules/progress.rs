@@ -8,10 +8,10 @@ use super::facts::{Facts, node_of, ns};
 use crate::workload::canary;
 use crate::workload::operation::{Needs, Operation};
 use crate::world::health::Outage;
-use klamm_core::collections::SortedMap;
-use klamm_core::controller::image::Partition;
-use klamm_core::id::{Offset, PartitionIndex};
-use klamm_core::invariant::Verdict;
+use klamm_metadata::controller::image::Partition;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{Offset, PartitionIndex};
 use std::time::Duration;
 
 /// What the load of other clients may add to an operation.

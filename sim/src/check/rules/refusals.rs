@@ -4,13 +4,14 @@
 
 use super::Exchange;
 use klamm_core::broker::{Input, View};
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{LeaderEpoch, LogId, Offset, PartitionIndex, Uuid};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::{Partition, PartitionId, Role};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::store::StoreFault;
+use klamm_log::partition::{Partition, Role};
+use klamm_log::store::StoreFault;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, LogId, Offset, PartitionIndex, Uuid};
+use klamm_protocol::{Request, Response};
 use std::cmp::Ordering;
 use std::sync::Arc;
 

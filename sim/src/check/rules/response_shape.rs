@@ -2,9 +2,9 @@
 
 use super::facts::Facts;
 use super::{Exchange, Rule};
-use klamm_core::id::Offset;
-use klamm_core::invariant::Verdict;
-use klamm_core::protocol::{Request, Response};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::id::Offset;
+use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
 
 #[derive(Debug)]

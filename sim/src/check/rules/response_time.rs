@@ -3,9 +3,9 @@
 use super::facts::{Facts, ns};
 use super::{Exchange, Rule};
 use crate::plan::tiering::LIST_OFFSETS_TIMEOUT;
-use klamm_core::error::ErrorCode;
-use klamm_core::invariant::Verdict;
-use klamm_core::protocol::{Request, Response};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// What the load of other clients may add.

@@ -5,8 +5,8 @@ use super::facts::{Facts, node_of};
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::workload::canary;
 use crate::world::health::Outage;
-use klamm_core::id::{BrokerId, PartitionIndex};
-use klamm_core::invariant::Verdict;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::id::{BrokerId, PartitionIndex};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

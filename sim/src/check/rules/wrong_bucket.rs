@@ -1,10 +1,10 @@
 //! A broker whose last listing has shown another bucket, or another writer, starts no write and no deletion.
 
 use klamm_core::broker::{Effect, Input, View};
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{Offset, Ticket};
-use klamm_core::invariant::Verdict;
-use klamm_core::remote::{Generation, RemoteOp, RemoteReply};
+use klamm_log::remote::{Generation, RemoteOp, RemoteReply};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{Offset, Ticket};
 
 /// The metadata records this many generations before the next one.
 const RECORDED: u64 = 2;

@@ -6,13 +6,13 @@ use super::log::{Before, History, Log};
 use super::segment::Evidence;
 use crate::world::disk::Inode;
 use crate::world::disk::watch::{Change, Image, Watcher};
-use klamm::store::BOUNDS_FILE;
-use klamm_core::broker::EPOCH_FILE;
-use klamm_core::collections::SortedMap;
-use klamm_core::invariant::Verdict;
-use klamm_core::log::FoundDir;
-use klamm_core::log::checkpoint::{self, STARTS_FILE};
-use klamm_core::store::op::{Outcome, StoreOp, Stored};
+use klamm_log::files::EPOCH_FILE;
+use klamm_log::log::FoundDir;
+use klamm_log::log::checkpoint::{self, STARTS_FILE};
+use klamm_log::store::op::{Outcome, StoreOp, Stored};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_store::BOUNDS_FILE;
 use std::sync::{Arc, Mutex};
 
 /// The violations of all directories.

@@ -3,8 +3,8 @@
 use crate::world::disk::Inode;
 use crate::world::disk::watch::{Change, Image};
 use bytes::Bytes;
-use klamm_core::collections::SortedMap;
-use klamm_core::invariant::Verdict;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
 use std::collections::BTreeMap;
 
 /// The store rewrites and removes these when their log changes, so they are checked only when they are saved or replaced.

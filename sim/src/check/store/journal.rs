@@ -2,10 +2,10 @@
 
 use crate::world::disk::watch::{Change, Image};
 use bytes::{Buf as _, Bytes};
-use klamm::store::JOURNAL_FILES;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::Offset;
-use klamm_core::wire::batch::Batch;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::Offset;
+use klamm_protocol::wire::batch::Batch;
+use klamm_store::JOURNAL_FILES;
 
 const CRC_BYTES: usize = 4;
 const VERSION: u8 = 1;

@@ -1,7 +1,7 @@
 //! Checks each result of a node's store against a model, and against what a power loss would leave of the disk at that moment.
 //!
 //! What the store has reported durable is a *promise*. It is checked when it is made, and again at each change of the disk that could break it, also
-//! during recovery. Only an operation that deletes or replaces the data ends it. The model depends on the contract in `klamm_core::store` and on the
+//! during recovery. Only an operation that deletes or replaces the data ends it. The model depends on the contract in `klamm_log::store` and on the
 //! file formats, and shares no code with the store.
 
 mod directory;
@@ -17,11 +17,11 @@ use crate::world::disk::Disk;
 use crate::world::disk::watch::{Image, Watched};
 use directory::{Directory, Findings, Issued};
 use klamm_core::broker::RecoveredNode;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{DirId, LogId, Offset, Ticket};
-use klamm_core::invariant::Verdict;
-use klamm_core::log::checkpoint::{self, STARTS_FILE};
-use klamm_core::store::op::{Outcome, StoreOp};
+use klamm_log::log::checkpoint::{self, STARTS_FILE};
+use klamm_log::store::op::{Outcome, StoreOp};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{DirId, LogId, Offset, Ticket};
 use std::sync::Arc;
 
 /// The stores of all nodes.

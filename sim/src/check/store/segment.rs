@@ -4,9 +4,9 @@ use super::journal::Journal;
 use crate::world::disk::Inode;
 use crate::world::disk::watch::Image;
 use bytes::Bytes;
-use klamm_core::id::Offset;
-use klamm_core::invariant::Verdict;
-use klamm_core::wire::batch::Batch;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::id::Offset;
+use klamm_protocol::wire::batch::Batch;
 
 pub(super) const COMPACTION_FILE: &str = "compaction-checkpoint";
 

@@ -1,5 +1,5 @@
 use crate::plan::current::Plan;
-use klamm_core::probe::{self, Mutation};
+use klamm_protocol::probe::{self, Mutation};
 
 #[test]
 fn a_missing_sync_is_found_without_any_fault() {

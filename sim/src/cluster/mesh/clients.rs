@@ -4,8 +4,8 @@ use super::{Event, Mesh, Step};
 use crate::cluster::link::{BackToClient, LinkId, ToNode};
 use crate::world::actor;
 use crate::world::actor::{ClientId, FromClient, ToClient};
-use klamm_core::client::io::Address;
-use klamm_core::id::ConnId;
+use klamm_protocol::address::Address;
+use klamm_protocol::id::ConnId;
 
 impl Mesh {
     pub(super) fn come_back(&mut self, id: LinkId) -> Step {

@@ -1,6 +1,6 @@
 //! The clocks of a node, which may be wrong: the wall clock jumps, and both run too fast or too slow.
 
-use klamm_core::time::{Instant, Now, Timestamp};
+use klamm_protocol::time::{Instant, Now, Timestamp};
 
 /// The wall clock when a run begins: 2026-01-01T00:00:00Z.
 const WALL_START_MS: i64 = 1_767_225_600_000;

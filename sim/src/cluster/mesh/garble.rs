@@ -1,9 +1,9 @@
 //! A bit flips in what a node has fetched: in a switch, or in the memory of either end. TCP's checksum misses one such packet in 65,536.
 
 use super::Mesh;
-use klamm_core::protocol::Response;
-use klamm_core::wire::Records;
-use klamm_core::wire::batch::CRC_FROM;
+use klamm_protocol::Response;
+use klamm_protocol::wire::Records;
+use klamm_protocol::wire::batch::CRC_FROM;
 
 /// Where a batch has its length, and its leader epoch.
 const LENGTH_AT: usize = 8;
@@ -54,7 +54,7 @@ fn in_batch(bytes: &[u8], pick: usize) -> usize {
 
 impl Mesh {
     /// The next answers to a node are garbled.
-    pub fn garble(&mut self, id: u32, garble: Garble) {
+    pub(crate) fn garble(&mut self, id: u32, garble: Garble) {
         self.hosts.get_mut(&id).expect("a node of this mesh").garble = Some(garble);
     }
 

@@ -1,14 +1,14 @@
 //! Rewrites messages between nodes as Apache Kafka would send or read them. In some runs, no node can rely on what only klamm does.
 
 use crate::plan::current::Plan;
-use klamm::PeerVersions;
 use klamm_core::broker::View;
-use klamm_core::controller::Image;
-use klamm_core::controller::features::TRANSACTION_FEATURE;
-use klamm_core::id::CallId;
-use klamm_core::partition::METADATA_TOPIC;
-use klamm_core::protocol::{ApiKey, Request, Response};
-use klamm_core::wire::api::fetch::KlammClock;
+use klamm_log::partition::METADATA_TOPIC;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::CallId;
+use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;
+use klamm_protocol::wire::api::fetch::KlammClock;
+use klamm_protocol::{ApiKey, Request, Response};
+use klamm_server::peer::versions::PeerVersions;
 
 /// The newest versions of Kafka 3.9, where klamm's are newer.
 const KAFKA_3_9: [(ApiKey, i16); 6] = [

@@ -33,10 +33,10 @@ use crate::world::trace::Trace;
 use clock::Clock;
 use klamm_core::broker::Input;
 use klamm_core::broker::io::Level;
-use klamm_core::client::io::Address;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{CallId, ConnId, Ticket};
-use klamm_core::time::Now;
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{CallId, ConnId, Ticket};
+use klamm_protocol::time::Now;
 use net::Net;
 use std::collections::BTreeSet;
 
@@ -211,13 +211,13 @@ impl Mesh {
     }
 
     /// What befell a node, for whoever reads a run: beside what its broker said of itself.
-    pub fn befell(&mut self, id: u32, text: String) {
+    pub(crate) fn befell(&mut self, id: u32, text: String) {
         self.recorder.keep(|recording| recording.note(self.timeline.now(), id, Level::Info, &text));
         self.notes.push((self.timeline.now(), id, Level::Info, text));
     }
 
     /// Adds a node, not started.
-    pub fn add_node(&mut self, id: u32, node: Node) {
+    pub(crate) fn add_node(&mut self, id: u32, node: Node) {
         self.hosts.insert(
             id,
             Host {
@@ -253,7 +253,7 @@ impl Mesh {
     }
 
     /// A node that is down gets the next address of `node-7.1`, `node-7.2`, …, and tells others of that one. Its name, `node-7`, always leads to it.
-    pub fn relocate(&mut self, id: u32) {
+    pub(crate) fn relocate(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         assert!(host.node.is_down(), "a running node stays where it is");
         host.home += 1;
@@ -285,19 +285,13 @@ impl Mesh {
     }
 
     /// Takes a client away; its connections end.
-    pub fn remove_client(&mut self, id: ClientId) {
+    pub(crate) fn remove_client(&mut self, id: ClientId) {
         let Some(guest) = self.guests.remove(&id) else { return };
         guest.links.into_values().for_each(|link| self.send_to_node(link, ToNode::Close));
     }
 
-    /// Gives a client something from outside: `change` may alter it, after that it is ticked.
-    pub fn poke(&mut self, id: ClientId) {
-        let at = self.now();
-        self.timeline.at(at, Event::ClientTick { client: id, at });
-    }
-
     /// Sets an alarm: `Step::Due(number)` at that time.
-    pub fn call_at(&mut self, at: u64, number: u64) {
+    pub(crate) fn call_at(&mut self, at: u64, number: u64) {
         self.timeline.at(at, Event::Due { number });
     }
 
@@ -344,7 +338,7 @@ impl Mesh {
     }
 
     /// A node that is down loses its power too.
-    pub fn power_off(&mut self, id: u32) {
+    pub(crate) fn power_off(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         assert!(host.node.is_down(), "a running node crashes");
         host.node.crash(true);
@@ -353,7 +347,7 @@ impl Mesh {
     }
 
     /// Crashes a node in the middle of what it does: after so many more effects, or operations of its disk.
-    pub fn crash_after(&mut self, id: u32, after: u64, power: bool) {
+    pub(crate) fn crash_after(&mut self, id: u32, after: u64, power: bool) {
         if self.chance.decide(Matter::Moment { node: id }, |rng| rng.random_range(0..=1)) == 1 {
             return self.crash_in_disk(id, after, power);
         }
@@ -363,7 +357,7 @@ impl Mesh {
     }
 
     /// Crashes a node as an operation of its disk begins, after so many others.
-    pub fn crash_in_disk(&mut self, id: u32, operations: u64, power: bool) {
+    pub(crate) fn crash_in_disk(&mut self, id: u32, operations: u64, power: bool) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         host.node.pace().arm(operations);
         // A controller has little to do with its disk.
@@ -371,14 +365,14 @@ impl Mesh {
     }
 
     /// Nothing lies in wait for a node any more.
-    pub fn disarm(&mut self, id: u32) {
+    pub(crate) fn disarm(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         (host.trigger, host.death, host.garble) = (None, None, None);
         host.node.pace().disarm();
     }
 
     /// From now on nodes die, or do not die any more, in the midst of swaps.
-    pub fn die_in_swaps(&mut self, swaps: Option<Swaps>) {
+    pub(crate) fn die_in_swaps(&mut self, swaps: Option<Swaps>) {
         self.swaps = swaps;
     }
 
@@ -395,14 +389,14 @@ impl Mesh {
     }
 
     /// Lets nothing reach a client before `until`.
-    pub fn pause_client(&mut self, id: ClientId, until: u64) {
+    pub(crate) fn pause_client(&mut self, id: ClientId, until: u64) {
         if let Some(guest) = self.guests.get_mut(&id) {
             guest.paused_until = until;
         }
     }
 
     /// Moves a node's wall clock by so many ms.
-    pub fn jump_clock(&mut self, id: u32, by_ms: i64) {
+    pub(crate) fn jump_clock(&mut self, id: u32, by_ms: i64) {
         self.hosts.get_mut(&id).expect("a node of this mesh").clock.jump(by_ms);
     }
 
@@ -433,7 +427,7 @@ impl Mesh {
 
     /// Whether nothing is to come, ever.
     #[must_use]
-    pub fn is_dead(&self) -> bool {
+    pub(crate) fn is_dead(&self) -> bool {
         self.timeline.is_empty()
     }
 

@@ -11,11 +11,11 @@ use crate::world::actor::ClientId;
 use crate::world::chance::{Chance, Matter, Message};
 use klamm_core::broker::Input;
 use klamm_core::broker::io::Lane;
-use klamm_core::client::io::Address;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{CallId, ConnId, CorrelationId, ListenerId};
-use klamm_core::protocol::{Request, RequestHeader};
-use klamm_core::rng::Rng;
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{CallId, ConnId, CorrelationId, ListenerId};
+use klamm_protocol::rng::Rng;
+use klamm_protocol::{Request, RequestHeader};
 use rand::RngExt as _;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -141,12 +141,12 @@ impl Mesh {
     }
 
     /// Cuts two nodes from each other until then.
-    pub fn cut_nodes(&mut self, one: u32, other: u32, until: u64) {
+    pub(crate) fn cut_nodes(&mut self, one: u32, other: u32, until: u64) {
         self.cut(actor::as_client(one), other, until);
     }
 
     /// What one node sends to another is held until then; what comes back is not.
-    pub fn cut_one_way(&mut self, from: u32, to: u32, until: u64) {
+    pub(crate) fn cut_one_way(&mut self, from: u32, to: u32, until: u64) {
         self.tell_way((actor::as_client(from), actor::as_client(to)), until, "one-way", "traffic is blocked in one direction");
         self.net.cuts.insert((actor::as_client(from), actor::as_client(to)), until);
     }
@@ -160,12 +160,12 @@ impl Mesh {
     }
 
     /// What the node fetches of the metadata log within that time comes to it at its end.
-    pub fn hold_metadata(&mut self, node: u32, during: Range<u64>) {
+    pub(crate) fn hold_metadata(&mut self, node: u32, during: Range<u64>) {
         self.net.late.insert(node, during);
     }
 
     /// What a follower fetches from that leader comes to it no sooner than then.
-    pub fn hold_records(&mut self, leader: u32, follower: u32, until: u64) {
+    pub(crate) fn hold_records(&mut self, leader: u32, follower: u32, until: u64) {
         self.net.starved.insert((leader, follower), until);
     }
 
@@ -183,7 +183,7 @@ impl Mesh {
     }
 
     /// A node's connections to the controllers break, with what is under way on them.
-    pub fn hang_up_on_controllers(&mut self, node: u32) {
+    pub(crate) fn hang_up_on_controllers(&mut self, node: u32) {
         let all = self.to_controllers(node);
         self.counts.resets += all.len() as u64;
         all.into_iter().for_each(|id| self.end_link(id, true));
@@ -191,7 +191,7 @@ impl Mesh {
 
     /// Stalls one connection until then, chosen by chance, most often one between two nodes to the controllers' listener, and now and then a client's:
     /// whoever gives it up and makes another one is heard by that first, and what was sent before comes late. Says whether there was one.
-    pub fn stall_one(&mut self, until: u64, rng: &mut Rng) -> bool {
+    pub(crate) fn stall_one(&mut self, until: u64, rng: &mut Rng) -> bool {
         let to_controllers = rng.random_bool(0.6);
         let of_nodes = to_controllers || rng.random_bool(0.4);
         let is_meant =
@@ -207,7 +207,7 @@ impl Mesh {
     }
 
     /// Resets one connection of those that are open, chosen by chance; what is under way on it is lost.
-    pub fn reset_one(&mut self, rng: &mut Rng) {
+    pub(crate) fn reset_one(&mut self, rng: &mut Rng) {
         let open = self.links.such_as(|link| link.open);
         if open.is_empty() {
             return;

@@ -8,13 +8,13 @@ use crate::cluster::peers::Peers;
 use crate::report::State;
 use crate::world::bucket::Pending;
 use crate::world::disk::Disk;
-use klamm::observer::Activity;
 use klamm_core::broker::io::{Halt, Unreachable};
 use klamm_core::broker::{Effect, Input, View};
-use klamm_core::id::{CallId, ConnId, CorrelationId, LogId, Ticket};
-use klamm_core::probe;
-use klamm_core::protocol::{ApiKey, Response};
-use klamm_core::wire::{Chunk, Records};
+use klamm_protocol::id::{CallId, ConnId, CorrelationId, LogId, Ticket};
+use klamm_protocol::probe;
+use klamm_protocol::wire::{Chunk, Records};
+use klamm_protocol::{ApiKey, Response};
+use klamm_server::observer::Activity;
 
 /// One look at a node in so many is at everything.
 const LOOKS: u64 = 256;
@@ -216,7 +216,7 @@ impl Mesh {
     }
 
     /// The run is over: everything on all nodes is looked at.
-    pub fn look_at_everything(&mut self) {
+    pub(crate) fn look_at_everything(&mut self) {
         for id in self.hosts.keys().copied().collect::<Vec<_>>() {
             self.hosts.get_mut(&id).expect("listed above").looks = LOOKS - 1;
             self.look_at(id);
@@ -240,7 +240,7 @@ impl Mesh {
     }
 
     /// Compares the compacted logs of a node with what they were given; `only` one of them, if it is named.
-    pub fn compare_files(&mut self, id: u32, only: Option<LogId>) {
+    pub(crate) fn compare_files(&mut self, id: u32, only: Option<LogId>) {
         let node = &self.hosts[&id].node;
         if let Some(broker) = node.broker() {
             self.oracle.compare_files(id, broker.view(), node.disks(), only);

@@ -3,9 +3,9 @@
 use super::Mesh;
 use crate::cluster::link::LinkId;
 use klamm_core::broker::io::{Lane, Peer};
-use klamm_core::id::BrokerId;
-use klamm_core::protocol::Request;
-use klamm_core::wire::api::alter_partition::AlterPartitionRequest;
+use klamm_protocol::Request;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::wire::api::alter_partition::AlterPartitionRequest;
 
 /// A leader asks for other ISRs.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub struct Proposal {
 
 impl Mesh {
     /// From now on it is kept, or not any more, what leaders ask of a controller on another node.
-    pub fn watch_proposals(&mut self, watches: bool) {
+    pub(crate) fn watch_proposals(&mut self, watches: bool) {
         self.proposals = watches.then(Vec::new);
     }
 
@@ -36,7 +36,7 @@ impl Mesh {
     }
 
     /// A broker's connection to the active controller stands still until then, as long as it keeps to that one.
-    pub fn stall_control(&mut self, node: u32, controller: u32, until: u64) {
+    pub(crate) fn stall_control(&mut self, node: u32, controller: u32, until: u64) {
         let link = self.control_of(node, controller);
         if let Some(link) = link.and_then(|id| self.links.get_mut(id)) {
             link.stalled_until = until;
@@ -44,7 +44,7 @@ impl Mesh {
     }
 
     /// A broker's connection to the active controller breaks, with what is under way on it.
-    pub fn break_control(&mut self, node: u32, controller: u32) {
+    pub(crate) fn break_control(&mut self, node: u32, controller: u32) {
         if let Some(id) = self.control_of(node, controller) {
             self.counts.resets += 1;
             self.end_link(id, true);

@@ -3,10 +3,10 @@
 
 use crate::plan::current::Plan;
 use crate::world::chance::{Chance, Matter};
-use klamm_core::collections::SortedMap;
-use klamm_core::config::Durability;
-use klamm_core::log::snapshot::CHECKPOINT;
-use klamm_core::store::op::StoreOp;
+use klamm_config::Durability;
+use klamm_log::log::snapshot::CHECKPOINT;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::collections::SortedMap;
 use rand::RngExt as _;
 
 /// The branch that a node passes as it begins the last of them.

@@ -2,9 +2,9 @@
 
 use super::Mesh;
 use super::swap::CLEANED;
-use klamm_core::error::ErrorCode;
-use klamm_core::probe;
-use klamm_core::protocol::Response;
+use klamm_protocol::Response;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::probe;
 
 /// A node dies when another one, or itself, does what is waited for.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +30,7 @@ impl TriggeredCrash {
 
 impl Mesh {
     /// Crashes the victim when node `id` does what `crash` waits for.
-    pub fn arm_crash(&mut self, id: u32, crash: TriggeredCrash) {
+    pub(crate) fn arm_crash(&mut self, id: u32, crash: TriggeredCrash) {
         self.hosts.get_mut(&id).expect("a node of this mesh").trigger = Some(crash);
     }
 

@@ -2,14 +2,14 @@
 
 use super::log::{Log, Logs, is_compacted};
 use super::{Answerer, Moment};
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{Offset, PartitionIndex, Uuid};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::PartitionId;
-use klamm_core::wire::Records;
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, PartitionData};
-use klamm_core::wire::batch::{BadBatch, Batch, BatchHeader};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
+use klamm_protocol::wire::Records;
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, PartitionData};
+use klamm_protocol::wire::batch::{BadBatch, Batch, BatchHeader};
 
 /// A read may find nothing because a deletion or a truncation has overtaken it, but not more often than this in a row.
 const EMPTY_READS_MAX: usize = 3;

@@ -2,18 +2,18 @@
 
 use super::{Answerer, Moment, records_of};
 use bytes::Bytes;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::id::{Offset, PartitionIndex, ProducerId, Uuid};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::PartitionId;
-use klamm_core::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
-use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
-use klamm_core::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::record::Payload;
-use klamm_core::wire::records::coordinator::CoordinatorRecord as Record;
-use klamm_core::wire::records::marker::Marker;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, PartitionIndex, ProducerId, Uuid};
+use klamm_protocol::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
+use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::Payload;
+use klamm_protocol::wire::records::coordinator::CoordinatorRecord as Record;
+use klamm_protocol::wire::records::marker::Marker;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -2,10 +2,10 @@
 
 use super::log::{Log, Logs, is_compacted};
 use super::{Answerer, Moment, records_of};
-use klamm_core::id::Offset;
-use klamm_core::invariant::Verdict;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse};
 use std::ops::{Range, RangeInclusive};
 
 const LATEST: i64 = -1;

@@ -3,16 +3,16 @@
 use super::{Answerer, Moment, records_of};
 use crate::model::by_offset::count_before;
 use crate::plan::transactions::KEYED;
-use crate::show;
 use crate::workload::compacted;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{Offset, ProducerId};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::PartitionId;
-use klamm_core::wire::Records;
-use klamm_core::wire::api::produce::{ProduceRequest, ProduceResponse};
-use klamm_core::wire::batch::{Batch, BatchHeader};
-use klamm_core::wire::records::marker::Marker;
+use klamm_explore::show;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, ProducerId};
+use klamm_protocol::wire::Records;
+use klamm_protocol::wire::api::produce::{ProduceRequest, ProduceResponse};
+use klamm_protocol::wire::batch::{Batch, BatchHeader};
+use klamm_protocol::wire::records::marker::Marker;
 use std::ops::{Range, RangeInclusive};
 
 #[derive(Debug, Default)]

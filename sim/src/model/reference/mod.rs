@@ -12,12 +12,13 @@ mod log;
 mod tests;
 
 use groups::Groups;
-use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::{Owner, PartitionId};
-use klamm_core::protocol::{ApiKey, Request, Response};
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::record::{Record, Records};
+use klamm_log::partition::Owner;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::{Record, Records};
+use klamm_protocol::{ApiKey, Request, Response};
 use log::Logs;
 
 /// More than any batch of a run holds.

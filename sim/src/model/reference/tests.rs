@@ -2,14 +2,14 @@
 
 use super::*;
 use bytes::Bytes;
-use klamm_core::id::{BrokerId, Offset};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::{
+use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::{
     consumer_group_heartbeat as beat, fetch, list_offsets as list, offset_commit as commit, offset_fetch, produce, sync_group,
 };
-use klamm_core::wire::batch::Compression;
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::records::coordinator::{self as stored, CoordinatorRecord};
+use klamm_protocol::wire::batch::Compression;
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::records::coordinator::{self as stored, CoordinatorRecord};
 
 const ID: PartitionId = PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) };
 const LEADER: Node = Node(Some(LeaderEpoch(1)));
@@ -41,7 +41,7 @@ fn batch(at: i64, key: impl Into<Bytes>, value: Option<Bytes>) -> Batch {
     builder.finish(Identity::NONE).stamp(Offset(at), LeaderEpoch(1))
 }
 
-fn sent(batches: &[(i64, &'static str)]) -> Option<klamm_core::wire::Records> {
+fn sent(batches: &[(i64, &'static str)]) -> Option<klamm_protocol::wire::Records> {
     let batches: Vec<Batch> = batches.iter().map(|(at, key)| batch(*at, *key, None)).collect();
     Some(batches.iter().flat_map(Batch::pieces).cloned().collect())
 }

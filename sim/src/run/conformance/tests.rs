@@ -1,7 +1,7 @@
 use super::{LIMIT, simulate};
 use crate::workload::script::ScriptTransport;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::{Instant, Now};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::{Request, Response};
 use klamm_spec::{Endpoint, Failure, LocalFuture, Report, Sequence, Transport};
 use std::cell::Cell;
 use std::time::Duration;

@@ -11,15 +11,16 @@ use crate::workload::script::{Api, Outcome, Script, ScriptActor};
 use crate::world::actor::ClientId;
 use crate::world::chance::Chance;
 use crate::world::disk::Disk;
-use klamm::fs::{File as _, Fs as _, Open};
-use klamm::store::{MetaProperties, Options};
+use klamm_config::{BrokerConfig, Durability, Endpoint, LogDir};
 use klamm_core::broker::{Broker, Config, View};
-use klamm_core::config::{BrokerConfig, Durability, Endpoint, LogDir};
-use klamm_core::controller::Image;
-use klamm_core::controller::security::{BOOTSTRAP_FILE, bootstrap_checkpoint};
-use klamm_core::id::{BrokerId, PartitionIndex, Uuid};
-use klamm_core::partition::{Partition, PartitionId};
-use klamm_core::time::Timestamp;
+use klamm_log::partition::Partition;
+use klamm_metadata::controller::Image;
+use klamm_metadata::controller::security::{BOOTSTRAP_FILE, bootstrap_checkpoint};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
+use klamm_protocol::time::Timestamp;
+use klamm_store::{MetaProperties, Options};
+use klamm_sys::fs::{File as _, Fs as _, Open};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -82,8 +83,8 @@ impl Cluster {
                 let bootstrap = disks[0].open(BOOTSTRAP_FILE, Open::New).await?;
                 bootstrap.write_at(0, &[bootstrap_checkpoint(Vec::new(), Timestamp(0))]).await?;
                 bootstrap.sync().await?;
-                klamm::store::format(&disks[0], &nodes::meta(node)).await?;
-                klamm::store::format(&disks[1], &MetaProperties { directory: nodes::directory(10 + node), ..nodes::meta(node) }).await
+                klamm_store::format(&disks[0], &nodes::meta(node)).await?;
+                klamm_store::format(&disks[1], &MetaProperties { directory: nodes::directory(10 + node), ..nodes::meta(node) }).await
             });
             cluster.mesh.oracle().formatted(node, nodes::directory(node));
             cluster.mesh.add_node(node, Node::new(cluster.spec(node, &disks), disks.into(), pace));

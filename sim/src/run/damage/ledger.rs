@@ -1,11 +1,11 @@
 //! What was written to a partition, and a `read_committed` consumer that compares what it gets with that.
 
 use crate::workload::script::Outcome;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{Offset, ProducerId};
-use klamm_core::wire::api::fetch::PartitionData;
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::record::{Payload, Records};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{Offset, ProducerId};
+use klamm_protocol::wire::api::fetch::PartitionData;
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::{Payload, Records};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

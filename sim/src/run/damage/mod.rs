@@ -12,7 +12,7 @@ mod targets;
 use crate::random::Random as _;
 use clients::{Case, INTACT, TOPICS, Topic, VICTIM};
 use cluster::Cluster;
-use klamm_core::rng;
+use klamm_protocol::rng;
 use scenario::{First, Scenario, State};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use targets::{Exists, Target};

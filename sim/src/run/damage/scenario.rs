@@ -8,14 +8,15 @@ use crate::plan::LOG_DIRS;
 use crate::random::Random as _;
 use crate::workload::script::{Outcome, require};
 use crate::world::disk::Disk;
-use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::id::{Offset, PartitionIndex};
-use klamm_core::log::Log;
-use klamm_core::partition::{OFFSETS_TOPIC, Partition, TRANSACTIONS_TOPIC};
-use klamm_core::rng::Rng;
-use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
-use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use klamm_core::wire::api::elect_leaders::ElectLeadersRequest;
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_log::log::Log;
+use klamm_log::partition::Partition;
+use klamm_protocol::id::{Offset, PartitionIndex};
+use klamm_protocol::rng::Rng;
+use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use klamm_protocol::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
+use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
 use std::time::Duration;
 
 /// How long a step gets that undetected damage may block. It has to be complete only after the scrubber has run.

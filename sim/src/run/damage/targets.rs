@@ -5,9 +5,9 @@ use crate::random::Random as _;
 use crate::run::wait_for;
 use crate::world::disk::Disk;
 use bytes::Bytes;
-use klamm::fs::Fs as _;
-use klamm_core::rng::Rng;
-use klamm_core::wire::batch::{Batch, CRC_FROM};
+use klamm_protocol::rng::Rng;
+use klamm_protocol::wire::batch::{Batch, CRC_FROM};
+use klamm_sys::fs::Fs as _;
 use rand::seq::IndexedRandom as _;
 use std::ops::Range;
 
@@ -113,7 +113,7 @@ pub(super) fn kind_of(path: &str) -> &str {
     match name.rfind('.') {
         _ if name.ends_with(".crc.tmp") && name != path => "log-checksum",
         _ if name.ends_with(".crc.tmp") || name.ends_with(".crc.deleted") => "node-checksum",
-        _ if klamm::store::JOURNAL_FILES.contains(&name) => "journal",
+        _ if klamm_store::JOURNAL_FILES.contains(&name) => "journal",
         Some(dot) if &name[dot..] == ".tmp" && !is_known(kind_of(&name[..dot])) => name,
         Some(dot) if name.starts_with('0') || [".tmp", ".corrupt"].contains(&&name[dot..]) => &name[dot..],
         Some(_) | None => name,

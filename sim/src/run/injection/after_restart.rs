@@ -4,7 +4,7 @@ use super::SECOND;
 use crate::plan::current::Plan;
 use crate::random::Random as _;
 use crate::world::chance::{Chance, Matter};
-use klamm_core::config::Durability;
+use klamm_config::Durability;
 
 /// Other nodes crash before the restarted one has caught up.
 pub(crate) struct Relay {

@@ -5,13 +5,13 @@ use crate::plan::current::Fault;
 use crate::random::Random as _;
 use crate::world::disk::{Disk, SECTOR};
 use bytes::Bytes;
-use klamm::store::repair::CORRUPT;
-use klamm::store::{BOUNDS_FILE, synced_ends};
-use klamm_core::broker::EPOCH_FILE;
-use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::id::Offset;
-use klamm_core::rng::{self, Rng};
-use klamm_core::wire::batch::{Batch, BatchHeader};
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_log::files::EPOCH_FILE;
+use klamm_protocol::id::Offset;
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::wire::batch::{Batch, BatchHeader};
+use klamm_store::repair::CORRUPT;
+use klamm_store::{BOUNDS_FILE, synced_ends};
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 
 /// Where the checksum stands in a batch.

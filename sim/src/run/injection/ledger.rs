@@ -1,7 +1,7 @@
 //! The faults that were injected into a node, and what they excuse.
 
 use crate::world::disk::{Bites, Disk};
-use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_config::quorum::METADATA_FOLDER;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
@@ -56,7 +56,7 @@ impl Ledger {
         {
             return Ok(false);
         }
-        if why.contains(klamm_core::security::MISSING_AUTHORIZER) && was_applied("misconfigure") {
+        if why.contains(klamm_metadata::security::MISSING_AUTHORIZER) && was_applied("misconfigure") {
             return Ok(false);
         }
         // A halt is heard of when the last answers have left, which may be after room was made.

@@ -5,7 +5,7 @@ use crate::plan::MS;
 use crate::plan::current::{Fault, Plan};
 use crate::random::Random as _;
 use crate::world::disk::{Disk, DiskCopy};
-use klamm_core::rng::Rng;
+use klamm_protocol::rng::Rng;
 
 /// The delay before it is tried again, while something rests on the victims alone.
 pub(crate) const RETRY: u64 = 20 * MS;

@@ -1,9 +1,9 @@
 //! The simulated bucket as the production driver uses it.
 
 use crate::world::bucket::Bucket;
-use klamm::clock::Clock;
-use klamm_core::remote::{RemoteOp, RemoteOutcome};
-use klamm_core::time::Instant;
+use klamm_log::remote::{RemoteOp, RemoteOutcome};
+use klamm_protocol::time::Instant;
+use klamm_sys::clock::Clock;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn of(bucket: Bucket, clock: &Clock) -> Arc<dyn klamm::remote::Bucket> {
+    pub(super) fn of(bucket: Bucket, clock: &Clock) -> Arc<dyn klamm_server::remote::Bucket> {
         Arc::new(Self { bucket, clock: clock.clone() })
     }
 }
 
-impl klamm::remote::Bucket for Client {
+impl klamm_server::remote::Bucket for Client {
     fn perform(&self, op: RemoteOp) -> Pin<Box<dyn Future<Output = RemoteOutcome> + Send>> {
         let (bucket, clock) = (self.bucket.clone(), self.clock.clone());
         let pending = bucket.start(clock.now().at.0, op);

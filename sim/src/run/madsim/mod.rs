@@ -32,14 +32,14 @@ use crate::world::chance::Chance;
 use crate::world::disk::Disk;
 use crate::world::trace::Trace;
 use host::{Host, News};
-use klamm::clock::Clock;
-use klamm::net::weather;
-use klamm::store::MetaProperties;
-use klamm_core::client::io::Address;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::Uuid;
-use klamm_core::rng::{self, Rng};
-use klamm_core::time::Instant;
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::time::Instant;
+use klamm_store::MetaProperties;
+use klamm_sys::clock::Clock;
+use klamm_sys::net::weather;
 use madsim::runtime::{Handle, Runtime};
 use madsim::task::NodeId;
 use pace::Pace;
@@ -255,9 +255,9 @@ impl Runner {
         for (number, directory) in directories {
             let disk = Disk::new(Chance::of_seed(self.plan.seed), node, number, pace.clone());
             if let Some(bytes) = nodes::first_checkpoint(&self.plan, node).filter(|_| directory == nodes::directory(node)) {
-                klamm::store::put_checkpoint(&disk, bytes).await.expect("an empty disk without faults");
+                klamm_store::put_checkpoint(&disk, bytes).await.expect("an empty disk without faults");
             }
-            klamm::store::format(&disk, &MetaProperties { directory, ..nodes::meta(node) }).await.expect("an empty disk without faults");
+            klamm_store::format(&disk, &MetaProperties { directory, ..nodes::meta(node) }).await.expect("an empty disk without faults");
             disks.push(disk);
         }
         disks

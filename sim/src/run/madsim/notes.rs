@@ -1,8 +1,8 @@
 //! What the nodes log, kept for the report.
 
-use klamm::clock::Clock;
 use klamm_core::broker::io::Level;
-use klamm_core::collections::SortedMap;
+use klamm_protocol::collections::SortedMap;
+use klamm_sys::clock::Clock;
 use madsim::plugin;
 use madsim::task::NodeId;
 use std::fmt::{Debug, Write as _};

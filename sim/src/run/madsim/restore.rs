@@ -9,18 +9,18 @@ use crate::plan::current::Plan;
 use crate::plan::{SECOND, TieringKnobs, nodes};
 use crate::random::Random as _;
 use crate::world::bucket::Bucket;
-use klamm::client::admin::Admin;
-use klamm::clock::Clock;
-use klamm::remote::restore;
-use klamm_core::collections::SortedSet;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, Offset};
-use klamm_core::protocol::Response;
-use klamm_core::rng::{self, Rng};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use klamm_core::wire::batch::{Batch, BatchHeader};
-use klamm_core::wire::records::marker::Marker;
+use klamm_net::client::admin::Admin;
+use klamm_protocol::Response;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use klamm_protocol::wire::batch::{Batch, BatchHeader};
+use klamm_protocol::wire::records::marker::Marker;
+use klamm_server::remote::restore;
+use klamm_sys::clock::Clock;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl Runner {
         let Some(((objects, expected), knobs)) = observe::oracle(|oracle| oracle.take_lost_bucket())?.zip(self.plan.tiering) else {
             return Ok(());
         };
-        klamm::observer::install(None);
+        klamm_server::observer::install(None);
         self.states.values().map(|it| it.machine).chain(self.clients.values().map(|it| it.machine)).for_each(|it| self.madsim.kill(it));
         let (knobs, mut rng) =
             (TieringKnobs { outage: None, swap: None, damaged_at: None, full_at: None, ..knobs }, rng::stream(self.plan.seed, "restore"));
@@ -74,7 +74,7 @@ fn admin() -> Admin {
     Admin::new(vec![host::address(NODE)]).within(Duration::from_secs(5))
 }
 
-async fn restore_until_done(bucket: &dyn klamm::remote::Bucket, clock: &Clock, mut rng: Rng) -> Result<(), String> {
+async fn restore_until_done(bucket: &dyn klamm_server::remote::Bucket, clock: &Clock, mut rng: Rng) -> Result<(), String> {
     let mut options = restore::Options::default();
     options.replication_factor = Some(1);
     options.configs = ["retention.ms", "retention.bytes"].map(|name| (name.to_owned(), "-1".to_owned())).into();
@@ -96,12 +96,7 @@ async fn restore_until_done(bucket: &dyn klamm::remote::Bucket, clock: &Clock, m
 }
 
 /// Repeats a request, because the node may be down.
-async fn ask<T>(
-    admin: &mut Admin,
-    request: klamm_core::protocol::Request,
-    version: i16,
-    result: fn(Response) -> Option<T>,
-) -> Result<T, String> {
+async fn ask<T>(admin: &mut Admin, request: klamm_protocol::Request, version: i16, result: fn(Response) -> Option<T>) -> Result<T, String> {
     for _ in 0..300 {
         if let Some(result) = admin.send(request.clone(), version).await.ok().and_then(result) {
             return Ok(result);

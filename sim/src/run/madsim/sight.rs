@@ -3,12 +3,13 @@
 use crate::check::is_at_hand;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
-use klamm_core::collections::SortedMap;
-use klamm_core::controller::Image;
-use klamm_core::controller::image::Partition as Decided;
-use klamm_core::id::{BrokerId, DirId, Offset, Uuid};
-use klamm_core::partition::{Partition, PartitionId};
-use klamm_core::quorum::{Replica, Voter};
+use klamm_log::partition::Partition;
+use klamm_metadata::controller::Image;
+use klamm_metadata::controller::image::Partition as Decided;
+use klamm_metadata::quorum::{Replica, Voter};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, DirId, Offset, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What one node shows.

@@ -8,9 +8,9 @@ use crate::run::phases::tier::{Disruption, Exit, Tier};
 use crate::world::actor::{Actor, ClientId};
 use crate::world::disk::{Disk, Stall};
 use crate::world::health::Outage;
-use klamm::net::weather::{self, Barrier};
 use klamm_core::broker::View;
-use klamm_core::id::BrokerId;
+use klamm_protocol::id::BrokerId;
+use klamm_sys::net::weather::{self, Barrier};
 use std::time::Duration;
 
 /// The victim stays away for longer than the run lasts.

@@ -3,10 +3,11 @@
 use super::Runner;
 use crate::plan::SECOND;
 use crate::world::health::Outage;
-use klamm_core::id::BrokerId;
-use klamm_core::partition::isr::Isr;
-use klamm_core::partition::leader::Leader;
-use klamm_core::partition::{Partition, PartitionId};
+use klamm_log::partition::Partition;
+use klamm_log::partition::isr::Isr;
+use klamm_log::partition::leader::Leader;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::id::PartitionId;
 
 /// Whoever is in sync must lead within this, and know everything to be committed. Who dies is known by its connections, and the controller may have to be
 /// elected first: that takes less than the `broker.session.timeout.ms` of most plans.

@@ -8,8 +8,8 @@ use crate::random::Random as _;
 use crate::run::injection::{self, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Relay, Rollback};
 use crate::world::chance::Matter;
 use crate::world::disk::{Bites, Stall};
-use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::id::{DirId, Offset};
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_protocol::id::{DirId, Offset};
 
 impl Runner {
     pub(super) fn inject(&mut self, at: usize) {

@@ -11,7 +11,7 @@ use crate::workload::clients::SCENARIOS;
 use crate::workload::many_topics;
 use crate::world::actor::ClientId;
 use crate::world::chance::Chance;
-use klamm_core::id::BrokerId;
+use klamm_protocol::id::BrokerId;
 
 const CONTROLLERS: u32 = 3;
 const RACKS: u32 = 4;
@@ -22,7 +22,7 @@ const POLL: u64 = SECOND / 10;
 
 /// The size of the cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Size {
+pub(crate) struct Size {
     /// At least one for each of the four racks.
     pub brokers: u32,
     /// Each has one partition with three replicas.
@@ -31,7 +31,7 @@ pub struct Size {
 
 /// Runs the large cluster. `on_phase` gets each phase that has ended, with the virtual time in ns.
 #[must_use]
-pub fn run_large(seed: u64, size: Size, on_phase: &mut dyn FnMut(&str, u64)) -> Outcome {
+pub(crate) fn run_large(seed: u64, size: Size, on_phase: &mut dyn FnMut(&str, u64)) -> Outcome {
     // Most followers are idle here, and would spend the run on empty fetches.
     let fetchers = Some(FetcherKnobs { partition_bytes: 1 << 20, response_bytes: 10 << 20, min_bytes: 1, wait_ms: 4_000 });
     let plan = Plan { nodes: CONTROLLERS + size.brokers, controllers: CONTROLLERS, racks: RACKS, fetchers, ..Plan::plain(seed, 3) };

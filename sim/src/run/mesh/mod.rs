@@ -19,21 +19,21 @@ use crate::plan::{CLUSTER, LOG_DIRS, NODE, controller_endpoint, nodes};
 use crate::report::Recorder;
 use crate::report::outcome::{Ending, Outcome};
 use crate::run::injection::{self, Ledger, OldDisks};
-use crate::show;
 use crate::workload::Book;
 use crate::workload::clients;
 use crate::world::actor::ClientId;
 use crate::world::chance::{Chance, Matter};
 use crate::world::disk::Disk;
-use klamm::store::MetaProperties;
+use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::broker::io::Level;
 use klamm_core::broker::{Broker, Config};
-use klamm_core::client::io::Address;
-use klamm_core::collections::SortedMap;
-use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
-use klamm_core::id::{BrokerId, Uuid};
-use klamm_core::quorum::Replica as Voter;
-use klamm_core::rng;
+use klamm_explore::show;
+use klamm_metadata::quorum::Replica as Voter;
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{BrokerId, Uuid};
+use klamm_protocol::rng;
+use klamm_store::MetaProperties;
 use reboot::Reboot;
 use std::future::Future;
 use std::sync::Arc;
@@ -357,7 +357,7 @@ impl Runner {
     fn stands(&self, node: u32) -> String {
         let summary = self.mesh.node(node).broker().map_or_else(|| self.mesh.node(node).describe(), Broker::summary);
         let voters = self.mesh.node(node).broker().and_then(|broker| broker.view().quorum_voters());
-        let voters: Vec<Voter> = voters.into_iter().flat_map(|all| all.iter().map(klamm_core::quorum::Voter::replica)).collect();
+        let voters: Vec<Voter> = voters.into_iter().flat_map(|all| all.iter().map(klamm_metadata::quorum::Voter::replica)).collect();
         format!("{summary}\n  quorum voters {}", show::voters(&voters))
     }
 
@@ -397,7 +397,7 @@ fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
     let directories = nodes::directories(plan, node, formats, 0);
     // Later it is one that joins the quorum, if it is made a voter.
     let checkpoint = nodes::first_checkpoint(plan, node).filter(|_| formats == 0);
-    wait_for(&pace, async { if let Some(bytes) = checkpoint { klamm::store::put_checkpoint(&disks[0], bytes).await } else { Ok(()) } });
+    wait_for(&pace, async { if let Some(bytes) = checkpoint { klamm_store::put_checkpoint(&disks[0], bytes).await } else { Ok(()) } });
     disks.iter().zip(&directories).for_each(|(disk, directory)| format(node, *directory, disk, &pace));
     Node::new(spec(plan, node, &directories), disks, pace)
 }
@@ -437,7 +437,7 @@ fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
 /// Formats a disk, before time begins.
 fn format(node: u32, directory: Uuid, disk: &Disk, pace: &DiskPace) {
     let properties = MetaProperties { directory, ..nodes::meta(node) };
-    wait_for(pace, klamm::store::format(disk, &properties));
+    wait_for(pace, klamm_store::format(disk, &properties));
 }
 
 /// Has a disk do something, in no time.

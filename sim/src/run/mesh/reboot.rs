@@ -12,11 +12,11 @@ use crate::cluster::mesh::Proposal;
 use crate::plan::SECOND;
 use crate::plan::current::Fault;
 use crate::random::Random as _;
-use klamm_core::id::{BrokerId, Offset};
-use klamm_core::partition::PartitionId;
-use klamm_core::partition::isr::Isr;
-use klamm_core::partition::leader::Leader;
-use klamm_core::wire::api::alter_partition::PartitionData;
+use klamm_log::partition::isr::Isr;
+use klamm_log::partition::leader::Leader;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::wire::api::alter_partition::PartitionData;
 
 /// So often a broker stops and starts until such a moment comes, and so long it has for that.
 const TRIES: u32 = 4;

@@ -8,7 +8,7 @@ pub(super) mod tier;
 use crate::plan::SECOND;
 use crate::plan::current::Plan;
 use crate::workload::Book;
-use klamm_core::client::io::Address;
+use klamm_protocol::address::Address;
 use tier::Tier;
 
 /// How often a phase looks at what it waits for.

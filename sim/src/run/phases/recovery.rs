@@ -4,12 +4,12 @@ use super::tier::Tier;
 use super::{POLL, Patience, Phases, REPLICAS_LIMIT};
 use crate::check::{Oracle, Progress};
 use crate::plan::SECOND;
-use crate::show;
 use crate::workload::final_clients;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
-use klamm_core::partition::Partition;
-use klamm_core::quorum::{Replica, Voter};
+use klamm_explore::show;
+use klamm_log::partition::Partition;
+use klamm_metadata::quorum::{Replica, Voter};
 use std::collections::BTreeSet;
 
 /// The time for the open sends to end.

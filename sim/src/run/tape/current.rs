@@ -54,7 +54,7 @@ impl Tape {
 
     /// The same with `value` for all decisions of a kind, whatever was written of them.
     #[must_use]
-    pub fn with_usual(mut self, kind: &str, value: u64) -> Self {
+    pub(crate) fn with_usual(mut self, kind: &str, value: u64) -> Self {
         self.decisions.retain(|name, _| kind_of(name) != kind);
         self.usual.insert(kind.to_owned(), value);
         self
@@ -62,7 +62,7 @@ impl Tape {
 
     /// The entries of `usual` and `decisions` that name no kind of decision, and therefore have no effect.
     #[must_use]
-    pub fn unknown_entries(&self) -> Vec<&str> {
+    pub(crate) fn unknown_entries(&self) -> Vec<&str> {
         let usual = self.usual.keys().filter(|kind| !KINDS.contains(&kind.as_str()));
         usual.chain(self.decisions.keys().filter(|name| !KINDS.contains(&kind_of(name)))).map(String::as_str).collect()
     }

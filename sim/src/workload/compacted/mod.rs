@@ -6,8 +6,8 @@ pub mod reader;
 pub mod writer;
 
 use crate::plan::CompactionKnobs;
-use crate::show;
-use klamm_core::collections::SortedMap;
+use klamm_explore::show;
+use klamm_protocol::collections::SortedMap;
 use std::collections::BTreeMap;
 use std::fmt;
 

@@ -4,14 +4,14 @@ use super::{Kept, Ledger, Round, TOPIC};
 use crate::workload::Book;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, Offset, PartitionIndex};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::{Instant, Now, Timestamp};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::record::{Record, Records};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
+use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::{Record, Records};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// In this version nobody but the leader answers.

@@ -7,15 +7,15 @@ use crate::workload::Book;
 use crate::workload::connection::{Line, is_elsewhere};
 use crate::workload::task::Task;
 use bytes::Bytes;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::rng::{self, Rng};
-use klamm_core::time::{Instant, Now, Timestamp};
-use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_core::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData};
-use klamm_core::wire::batch::Compression;
-use klamm_core::wire::record::{BatchBuilder, Header, Identity, Payload};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
+use klamm_protocol::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData};
+use klamm_protocol::wire::batch::Compression;
+use klamm_protocol::wire::record::{BatchBuilder, Header, Identity, Payload};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// What is not acknowledged is sent again after this.

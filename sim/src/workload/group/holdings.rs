@@ -4,8 +4,8 @@
 //! A member that its coordinator does not hear of, or that does not give up in time what it must, may read on while another one has its partitions:
 //! no protocol prevents that, but its commits must be refused.
 
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{PartitionIndex, Uuid};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{PartitionIndex, Uuid};
 use std::collections::BTreeSet;
 
 /// A partition, by the id of its topic.
@@ -101,7 +101,7 @@ impl Holdings {
     }
 
     /// An operator asks that an instance is taken out.
-    pub fn let_out(&mut self, now: u64, instance: &str) {
+    pub(crate) fn let_out(&mut self, now: u64, instance: &str) {
         for holder in self.holders.values_mut().filter(|holder| holder.owner == instance) {
             (holder.rival, holder.lives.1) = (Some(now), 0);
         }
@@ -202,7 +202,7 @@ impl Holdings {
     }
 
     /// A join of that process is sent for a second time. The answer, which reaches nobody, may begin the time in which it must give something up.
-    pub fn sent_again(&mut self, now: u64, process: u64) {
+    pub(crate) fn sent_again(&mut self, now: u64, process: u64) {
         let holder = self.holders.entry(process).or_default();
         holder.again = Some(now);
         holder.unanswered.get_or_insert(now);
@@ -215,7 +215,7 @@ impl Holdings {
 
     /// Why a process may not commit this partition, if it is known: another one was given it since.
     #[must_use]
-    pub fn why_fenced(&self, process: u64, topic: &str, index: PartitionIndex) -> Option<String> {
+    pub(crate) fn why_fenced(&self, process: u64, topic: &str, index: PartitionIndex) -> Option<String> {
         let known = self.holders.get(&process);
         if known.is_some_and(|holder| holder.is_classic) {
             return None;

@@ -5,9 +5,9 @@
 
 use super::holdings::Holdings;
 use super::spans::Spans;
-use crate::show;
-use klamm_core::client::TopicPartition;
-use klamm_core::collections::SortedMap;
+use klamm_explore::show;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::topic::TopicPartition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -260,7 +260,7 @@ impl Ledger {
 
     /// Whether a node that is asked at `sent` knows of every commit that was taken by then: it took the newest one itself.
     #[must_use]
-    pub fn knows_all(&self, node: &str, sent: u64) -> bool {
+    pub(crate) fn knows_all(&self, node: &str, sent: u64) -> bool {
         let is_coordinator = |(of, _, known): &(String, u64, u64)| of == node && !node.is_empty() && *known < sent;
         !self.may_be_behind || self.coordinator.as_ref().is_some_and(is_coordinator)
     }
@@ -310,7 +310,7 @@ impl Ledger {
     }
 
     /// The first of `wanted` that no member has worked on.
-    pub fn unprocessed(&self, part: &TopicPartition, wanted: impl IntoIterator<Item = i64>) -> Option<i64> {
+    pub(crate) fn unprocessed(&self, part: &TopicPartition, wanted: impl IntoIterator<Item = i64>) -> Option<i64> {
         let spans = self.processed.get(part);
         wanted.into_iter().find(|offset| spans.is_none_or(|spans| !spans.holds(*offset)))
     }

@@ -6,12 +6,12 @@ use crate::random::Random as _;
 use crate::workload::connection::{Line, is_elsewhere};
 use crate::workload::task::Task;
 use crate::workload::{Book, place};
-use klamm_core::id::{CallId, PartitionIndex};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::rng::{self, Rng};
-use klamm_core::time::{Instant, Now};
-use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use klamm_jepsen::history::Key;
+use klamm_checker::history::Key;
+use klamm_protocol::id::{CallId, PartitionIndex};
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// What a group has committed of these keys, as version 7 asks for it.

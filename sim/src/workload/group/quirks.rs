@@ -1,12 +1,12 @@
 //! What a group's coordinator and members must bear of clients and networks, and what our own client would not show them.
 
 use crate::random::Random as _;
-use klamm_core::client::assign::Assignor;
-use klamm_core::id::{CallId, ConnId};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::rng::Rng;
-use klamm_core::time::Instant;
-use klamm_core::wire::records::consumer::ConsumerProtocolSubscription;
+use klamm_protocol::assign::Assignor;
+use klamm_protocol::id::{CallId, ConnId};
+use klamm_protocol::rng::Rng;
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::records::consumer::ConsumerProtocolSubscription;
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// The version of a subscription that names its generation, and the rack.
@@ -73,16 +73,16 @@ impl LateJoin {
 
 /// Whether a call is that of a join that arrives twice.
 #[must_use]
-pub fn is_twin(call: CallId) -> bool {
+pub(crate) fn is_twin(call: CallId) -> bool {
     call.0 & TWIN != 0
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::id::PartitionIndex;
-    use klamm_core::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-    use klamm_core::wire::records::consumer::TopicPartition;
+    use klamm_protocol::id::PartitionIndex;
+    use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+    use klamm_protocol::wire::records::consumer::TopicPartition;
 
     fn join(generation_id: i32, partitions: &[i32]) -> Request {
         let partitions = partitions.iter().copied().map(PartitionIndex).collect();

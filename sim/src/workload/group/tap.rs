@@ -3,19 +3,19 @@
 
 use super::holdings::{Beat, Part};
 use super::ledger::{Claim, CommitNo, Fate, Ledger, Who};
-use klamm_core::client::assign::Assignor;
-use klamm_core::client::{Topic, TopicPartition};
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{CallId, PartitionIndex, Uuid};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions};
-use klamm_core::wire::api::join_group::JoinGroupResponseMember;
-use klamm_core::wire::api::metadata::MetadataResponse;
-use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
-use klamm_core::wire::api::offset_fetch::OffsetFetchResponse;
-use klamm_core::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use klamm_core::wire::records::consumer::{ConsumerProtocolAssignment, ConsumerProtocolSubscription};
+use klamm_protocol::assign::Assignor;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{CallId, PartitionIndex, Uuid};
+use klamm_protocol::topic::{Topic, TopicPartition};
+use klamm_protocol::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions};
+use klamm_protocol::wire::api::join_group::JoinGroupResponseMember;
+use klamm_protocol::wire::api::metadata::MetadataResponse;
+use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
+use klamm_protocol::wire::api::offset_fetch::OffsetFetchResponse;
+use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use klamm_protocol::wire::records::consumer::{ConsumerProtocolAssignment, ConsumerProtocolSubscription};
+use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
 
 /// A question whose answer is of interest.

@@ -2,9 +2,9 @@
 
 use super::{Cluster, transaction};
 use crate::workload::script::{Outcome, Script, batch, require, require_ok};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{Offset, ProducerEpoch, ProducerId, Sequence};
-use klamm_core::wire::record::Identity;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{Offset, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 const MINUTE: i64 = 60_000;

@@ -3,10 +3,10 @@
 use super::Cluster;
 use crate::workload::canary::TOPIC;
 use crate::workload::script::{ClassicMember, Outcome, both, require, require_ok};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
-use klamm_core::wire::api::describe_groups::{DescribeGroupsRequest, DescribedGroup};
-use klamm_core::wire::api::leave_group::LeaveGroupRequest;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
+use klamm_protocol::wire::api::describe_groups::{DescribeGroupsRequest, DescribedGroup};
+use klamm_protocol::wire::api::leave_group::LeaveGroupRequest;
 use std::time::Duration;
 
 const GROUP: &str = "scenario-classic";

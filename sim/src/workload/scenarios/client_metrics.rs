@@ -2,13 +2,13 @@
 
 use super::Cluster;
 use crate::workload::script::{Outcome, Script, require, require_ok};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::Uuid;
-use klamm_core::protocol::ApiKey;
-use klamm_core::wire::api::api_versions::ApiVersionsRequest;
-use klamm_core::wire::api::get_telemetry_subscriptions::GetTelemetrySubscriptionsRequest;
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::api::push_telemetry::PushTelemetryRequest;
+use klamm_protocol::ApiKey;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
+use klamm_protocol::wire::api::get_telemetry_subscriptions::GetTelemetrySubscriptionsRequest;
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::push_telemetry::PushTelemetryRequest;
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let own = format!("client_id=client-{}", cluster.client.0);

@@ -2,9 +2,9 @@
 
 use super::Cluster;
 use crate::workload::script::{ConsumerMember, Outcome, require, require_ok};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::wire::api::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedGroup};
-use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::wire::api::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedGroup};
+use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 
 const GROUP: &str = "scenario-consumer";
 const TOPIC: &str = "scenario-subscribed";

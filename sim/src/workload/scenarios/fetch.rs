@@ -2,9 +2,9 @@
 
 use super::Cluster;
 use crate::workload::script::{Outcome, Script, batch, both, require};
-use klamm_core::id::Offset;
-use klamm_core::wire::api::fetch::FetchRequest;
-use klamm_core::wire::record::Identity;
+use klamm_protocol::id::Offset;
+use klamm_protocol::wire::api::fetch::FetchRequest;
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 const PARTITION: (&str, i32) = ("scenario-fetch", 0);

@@ -2,11 +2,11 @@
 
 use super::{Cluster, assignment, topic};
 use crate::workload::script::{Outcome, Script, batch, require};
-use klamm_core::id::{Offset, PartitionIndex};
-use klamm_core::wire::api::create_topics::CreatableTopic;
-use klamm_core::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest};
-use klamm_core::wire::record::Identity;
+use klamm_protocol::id::{Offset, PartitionIndex};
+use klamm_protocol::wire::api::create_topics::CreatableTopic;
+use klamm_protocol::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest};
+use klamm_protocol::wire::record::Identity;
 
 const TOPIC: &str = "scenario-sizes";
 

@@ -3,12 +3,12 @@
 use super::{Cluster, POLL};
 use crate::random::Random as _;
 use crate::workload::script::{Outcome, ScriptTransport, require_ok};
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::{ApiKey, Request, Response};
-use klamm_core::rng;
-use klamm_core::time::Now;
-use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntryData, OpData};
-use klamm_core::wire::api::describe_client_quotas::DescribeClientQuotasRequest;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::rng;
+use klamm_protocol::time::Now;
+use klamm_protocol::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntryData, OpData};
+use klamm_protocol::wire::api::describe_client_quotas::DescribeClientQuotasRequest;
+use klamm_protocol::{ApiKey, Request, Response};
 use klamm_spec::{Endpoint, LocalFuture, Sequence, Transport};
 use std::cell::RefCell;
 use std::collections::BTreeSet;

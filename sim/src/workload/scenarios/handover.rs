@@ -3,14 +3,16 @@
 use super::{Cluster, POLL, assignment, topic};
 use crate::workload::script::{Outcome, Script, both, require, require_ok};
 use bytes::Bytes;
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, Offset, PartitionIndex};
-use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
-use klamm_core::wire::api::create_topics::CreatableTopic;
-use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use klamm_core::wire::batch::Compression;
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload, Records};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
+use klamm_protocol::wire::api::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use klamm_protocol::wire::api::create_topics::CreatableTopic;
+use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use klamm_protocol::wire::batch::Compression;
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload, Records};
 use std::time::Duration;
 
 const TOPIC: &str = "scenario-handover";

@@ -5,15 +5,15 @@ use super::{Cluster, assignment, topic, transaction};
 use crate::plan::limits::{GROUPS_PER_BROKER, PRODUCERS_PER_BROKER, PRODUCERS_PER_PARTITION};
 use crate::workload::canary;
 use crate::workload::script::{ClassicMember, Outcome, batch, produce_request, require, require_ok};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
-use klamm_core::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
-use klamm_core::wire::api::create_topics::CreatableTopic;
-use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
-use klamm_core::wire::api::describe_producers::{DescribeProducersRequest, TopicRequest};
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::api::list_groups::ListGroupsRequest;
-use klamm_core::wire::record::Identity;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
+use klamm_protocol::wire::api::create_topics::CreatableTopic;
+use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
+use klamm_protocol::wire::api::describe_producers::{DescribeProducersRequest, TopicRequest};
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::list_groups::ListGroupsRequest;
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 /// Its partitions together have room for more producers than the broker.

@@ -30,12 +30,12 @@ use super::{Book, canary};
 use crate::plan::bounds::Bounds;
 use crate::plan::current::Plan;
 use crate::world::actor::{Actor, ClientId};
-use klamm_core::controller::Image;
-use klamm_core::id::BrokerId;
-use klamm_core::time::Instant;
-use klamm_core::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
-use klamm_core::wire::api::elect_leaders::ElectLeadersRequest;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
+use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
 use std::ops::Deref;
 use std::pin::Pin;
 use std::time::Duration;
@@ -236,7 +236,7 @@ fn topic(name: &str, configs: &[(&str, &str)]) -> CreatableTopic {
 
 fn assignment(index: i32, brokers: &[u32]) -> CreatableReplicaAssignment {
     let broker_ids = brokers.iter().map(|node| BrokerId(node.cast_signed())).collect();
-    CreatableReplicaAssignment { partition_index: klamm_core::id::PartitionIndex(index), broker_ids }
+    CreatableReplicaAssignment { partition_index: klamm_protocol::id::PartitionIndex(index), broker_ids }
 }
 
 /// Creates what later scenarios and the canaries need, and elects the preferred leaders, so that no automatic election interferes.

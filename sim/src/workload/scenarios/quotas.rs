@@ -2,11 +2,11 @@
 
 use super::Cluster;
 use crate::workload::script::{Outcome, Script, batch, require, require_ok};
-use klamm_core::id::Offset;
-use klamm_core::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE};
-use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
-use klamm_core::wire::record::Identity;
-use klamm_core::wire::value::Float64;
+use klamm_metadata::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE};
+use klamm_protocol::id::Offset;
+use klamm_protocol::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use klamm_protocol::wire::record::Identity;
+use klamm_protocol::wire::value::Float64;
 use std::time::Duration;
 
 const PARTITION: (&str, i32) = ("scenario-quotas", 0);

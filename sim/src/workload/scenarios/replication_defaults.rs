@@ -3,7 +3,7 @@
 
 use super::{Cluster, topic};
 use crate::workload::script::{Outcome, require, require_ok};
-use klamm_core::wire::api::create_topics::CreateTopicsRequest;
+use klamm_protocol::wire::api::create_topics::CreateTopicsRequest;
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let request = CreateTopicsRequest { topics: vec![topic("scenario-defaults", &[])], timeout_ms: 10_000, validate_only: true };

@@ -3,9 +3,9 @@
 use super::Cluster;
 use crate::workload::script::{Outcome, Script, require_ok};
 use crate::workload::share::{Consumer, GROUP, TOPICS};
-use klamm_core::collections::SortedSet;
-use klamm_core::wire::api::fetch::FetchRequest;
-use klamm_core::wire::record::Records;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::wire::api::fetch::FetchRequest;
+use klamm_protocol::wire::record::Records;
 use std::time::Duration;
 
 /// How long the start offset may stay where it is. Locks of the workload's members expire sooner.

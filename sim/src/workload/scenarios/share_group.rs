@@ -2,13 +2,13 @@
 
 use super::Cluster;
 use crate::workload::script::{Ack, Delivery, Outcome, ShareMember, batch, require, require_ok};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{Offset, PartitionIndex};
-use klamm_core::wire::api::alter_share_group_offsets::{
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{Offset, PartitionIndex};
+use klamm_protocol::wire::api::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
-use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
-use klamm_core::wire::record::{Identity, Payload};
+use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
+use klamm_protocol::wire::record::{Identity, Payload};
 use std::time::Duration;
 
 const TOPIC: &str = "jobs";

@@ -2,9 +2,9 @@
 
 use super::Cluster;
 use crate::workload::script::{Ack, Outcome, ShareMember, batch, require, require_ok};
-use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
-use klamm_core::wire::record::Identity;
+use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
+use klamm_protocol::wire::record::Identity;
 
 const TOPIC: &str = "growing-jobs";
 const GROUP: &str = "growing-workers";

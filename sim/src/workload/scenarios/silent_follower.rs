@@ -2,8 +2,8 @@
 
 use super::{Cluster, assignment, topic};
 use crate::workload::script::{Outcome, batch, both, produce_request};
-use klamm_core::wire::api::create_topics::CreatableTopic;
-use klamm_core::wire::record::Identity;
+use klamm_protocol::wire::api::create_topics::CreatableTopic;
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 const TOPIC: &str = "scenario-silent";

@@ -2,13 +2,13 @@
 
 use super::{Cluster, assignment, topic};
 use crate::workload::script::{Outcome, Script, batch, both, produce_request, require, require_ok};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{Offset, PartitionIndex};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::create_topics::CreatableTopic;
-use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use klamm_core::wire::api::produce::ProduceRequest;
-use klamm_core::wire::record::Identity;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{Offset, PartitionIndex};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::create_topics::CreatableTopic;
+use klamm_protocol::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_protocol::wire::api::produce::ProduceRequest;
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 const PARTITION: (&str, i32) = ("scenario-single", 0);

@@ -4,12 +4,12 @@ use super::Cluster;
 use crate::plan::CLUSTER;
 use crate::workload::canary;
 use crate::workload::script::{Outcome, ReplicaFetch, require};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
-use klamm_core::wire::api::allocate_producer_ids::AllocateProducerIdsRequest;
-use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ReplicaState};
-use klamm_core::wire::api::{alter_partition, begin_quorum_epoch, describe_quorum, end_quorum_epoch, vote};
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_protocol::wire::api::allocate_producer_ids::AllocateProducerIdsRequest;
+use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ReplicaState};
+use klamm_protocol::wire::api::{alter_partition, begin_quorum_epoch, describe_quorum, end_quorum_epoch, vote};
 
 const METADATA: &str = "__cluster_metadata";
 

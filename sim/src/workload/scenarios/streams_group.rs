@@ -3,10 +3,10 @@
 use super::Cluster;
 use crate::workload::script::{Outcome, require, require_ok};
 use crate::workload::streams::{StreamsMember, Task};
-use klamm_core::error::ErrorCode;
-use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
-use klamm_core::wire::api::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
+use klamm_protocol::wire::api::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
 
 const GROUP: &str = "word-count";
 const SOURCE: &str = "lines";

@@ -3,12 +3,12 @@
 use super::{Cluster, POLL};
 use crate::workload::script::{Outcome, Script, require};
 use bytes::Bytes;
-use klamm_core::id::{BrokerId, Offset};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::fetch::FetchRequest;
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::batch::Compression;
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::fetch::FetchRequest;
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::batch::Compression;
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use std::time::Duration;
 
 /// The reference model allows gaps in topics with this suffix.

@@ -2,8 +2,8 @@
 
 use super::Cluster;
 use crate::workload::script::{Outcome, Script};
-use klamm_core::id::Offset;
-use klamm_core::wire::api::fetch::FetchRequest;
+use klamm_protocol::id::Offset;
+use klamm_protocol::wire::api::fetch::FetchRequest;
 use std::time::Duration;
 
 const PARTITION: (&str, i32) = ("scenario-timers", 0);

@@ -2,13 +2,13 @@
 
 use super::Cluster;
 use crate::workload::script::{Outcome, Script, Transactor, require, require_ok};
-use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{Offset, PartitionIndex};
-use klamm_core::wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
-use klamm_core::wire::api::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
-use klamm_core::wire::api::describe_transactions::{DescribeTransactionsRequest, TransactionState};
-use klamm_core::wire::api::fetch::FetchRequest;
-use klamm_core::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{Offset, PartitionIndex};
+use klamm_protocol::wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
+use klamm_protocol::wire::api::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
+use klamm_protocol::wire::api::describe_transactions::{DescribeTransactionsRequest, TransactionState};
+use klamm_protocol::wire::api::fetch::FetchRequest;
+use klamm_protocol::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
 use std::time::Duration;
 
 const ID: &str = "scenario-producer";

@@ -2,12 +2,12 @@
 
 use super::{Cluster, assignment, topic};
 use crate::workload::script::{Outcome, batch, produce_request, require};
-use klamm_core::id::{BrokerId, Offset, PartitionIndex};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::create_topics::CreatableTopic;
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::api::produce::PartitionProduceData;
-use klamm_core::wire::record::Identity;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::create_topics::CreatableTopic;
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::produce::PartitionProduceData;
+use klamm_protocol::wire::record::Identity;
 
 const TOPIC: &str = "scenario-wide";
 const PARTITIONS: i32 = 200;

@@ -1,8 +1,8 @@
 //! The APIs that scripts use: the response type and the version of each request type.
 
 use super::Outcome;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api;
+use klamm_protocol::wire::api;
+use klamm_protocol::{Request, Response};
 
 /// A request and its version.
 pub(super) type Encoded = (i16, Request);

@@ -2,17 +2,17 @@
 
 use super::{Outcome, Script, batch, produce_request, require_ok};
 use bytes::Bytes;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
-use klamm_core::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
-use klamm_core::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, TopicPartitions};
-use klamm_core::wire::api::end_txn::EndTxnRequest;
-use klamm_core::wire::api::heartbeat::HeartbeatRequest;
-use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_core::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
-use klamm_core::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
-use klamm_core::wire::record::Identity;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_protocol::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
+use klamm_protocol::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, TopicPartitions};
+use klamm_protocol::wire::api::end_txn::EndTxnRequest;
+use klamm_protocol::wire::api::heartbeat::HeartbeatRequest;
+use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
+use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
+use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 fn millis(duration: Duration) -> i32 {

@@ -14,11 +14,11 @@ pub(crate) use transport::ScriptTransport;
 
 use super::Book;
 use crate::world::actor::{Actor, FromClient, ToClient};
-use klamm_core::client::io::Address;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{CallId, ConnId};
-use klamm_core::protocol::Response;
-use klamm_core::time::{Instant, Now, Timestamp};
+use klamm_protocol::Response;
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{CallId, ConnId};
+use klamm_protocol::time::{Instant, Now, Timestamp};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;

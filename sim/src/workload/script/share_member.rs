@@ -1,13 +1,13 @@
 //! A member of a share group that reads one partition, by default the first of its topic.
 
 use super::{Outcome, Script, require_ok};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{Offset, PartitionIndex, Uuid};
-use klamm_core::wire::api::describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup};
-use klamm_core::wire::api::share_acknowledge::{AcknowledgePartition, AcknowledgeTopic, ShareAcknowledgeRequest};
-use klamm_core::wire::api::share_fetch::{AcknowledgementBatch, FetchPartition, FetchTopic, PartitionData, ShareFetchRequest};
-use klamm_core::wire::api::share_group_heartbeat::ShareGroupHeartbeatRequest;
-use klamm_core::wire::batch::Batch;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
+use klamm_protocol::wire::api::describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup};
+use klamm_protocol::wire::api::share_acknowledge::{AcknowledgePartition, AcknowledgeTopic, ShareAcknowledgeRequest};
+use klamm_protocol::wire::api::share_fetch::{AcknowledgementBatch, FetchPartition, FetchTopic, PartitionData, ShareFetchRequest};
+use klamm_protocol::wire::api::share_group_heartbeat::ShareGroupHeartbeatRequest;
+use klamm_protocol::wire::batch::Batch;
 
 /// Kafka's `AcknowledgeType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

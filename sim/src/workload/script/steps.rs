@@ -2,21 +2,21 @@
 
 use super::{Outcome, Script};
 use bytes::Bytes;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
-use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
-use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use klamm_core::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData};
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::batch::Compression;
-use klamm_core::wire::record::{BatchBuilder, Payload};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
+use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use klamm_protocol::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::batch::Compression;
+use klamm_protocol::wire::record::{BatchBuilder, Payload};
 use std::fmt::Debug;
 
 const GROUP_RESOURCE: i8 = 32;
@@ -102,7 +102,7 @@ impl Script {
         let partitions =
             vec![ListOffsetsPartition { partition_index: PartitionIndex(index), timestamp: Timestamp(time), ..Default::default() }];
         let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
-        let request = ListOffsetsRequest { replica_id: klamm_core::id::BrokerId(-1), topics, ..Default::default() };
+        let request = ListOffsetsRequest { replica_id: klamm_protocol::id::BrokerId(-1), topics, ..Default::default() };
         let listed = first("ListOffsets", self.call(node, request).await?.topics.into_iter().flat_map(|topic| topic.partitions))?;
         require_ok("ListOffsets", listed.error_code).map(|()| listed.offset)
     }

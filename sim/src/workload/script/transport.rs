@@ -2,8 +2,8 @@
 
 use super::{PORTS, Script};
 use crate::world::actor::ClientId;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::time::{Instant, Now};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::{Request, Response};
 use klamm_spec::{Endpoint, LocalFuture, Transport};
 use std::cell::RefCell;
 use std::time::Duration;

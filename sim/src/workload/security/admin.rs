@@ -8,20 +8,20 @@ use crate::workload::Book;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
 use crate::world::actor::first_error;
-use klamm_core::error::ErrorCode;
-use klamm_core::protocol::{Request, Response};
-use klamm_core::rng::{self, Rng};
-use klamm_core::security::acl::{EVERYONE, Operation, PatternType, Permission, ResourceType, WILDCARD};
-use klamm_core::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE, USER};
-use klamm_core::security::scram::Scram;
-use klamm_core::time::{Instant, Now};
-use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
-use klamm_core::wire::api::alter_user_scram_credentials::{
+use klamm_metadata::security::acl::{EVERYONE, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use klamm_metadata::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE, USER};
+use klamm_metadata::security::scram::Scram;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use klamm_protocol::wire::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};
-use klamm_core::wire::api::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
-use klamm_core::wire::value::Float64;
+use klamm_protocol::wire::api::create_acls::{AclCreation, CreateAclsRequest};
+use klamm_protocol::wire::api::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
+use klamm_protocol::wire::value::Float64;
+use klamm_protocol::{Request, Response};
 
 /// Create is never allowed.
 const OPERATIONS: [Operation; 5] =

@@ -13,9 +13,9 @@ use crate::random::Random as _;
 use crate::workload::task::TaskClient;
 use crate::world::actor::{Actor, ClientId};
 use admin::Admin;
-use klamm_core::client::io::Address;
-use klamm_core::rng::Rng;
-use klamm_core::security::Secret;
+use klamm_metadata::security::Secret;
+use klamm_protocol::address::Address;
+use klamm_protocol::rng::Rng;
 use user::User;
 
 /// Stands in for the hash of a password, which would take milliseconds. Each password has a salt of its own.

@@ -2,9 +2,9 @@
 
 use super::DELIVERIES_MAX;
 use crate::workload::script::{Delivery, Outcome};
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{LeaderEpoch, Offset};
-use klamm_core::time::Instant;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::time::Instant;
 
 /// A time, and a bound of the leader epoch at that time.
 type Moment = (Instant, LeaderEpoch);

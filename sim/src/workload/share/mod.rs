@@ -11,8 +11,8 @@ use crate::plan::current::Plan;
 use crate::plan::transactions::{INPUT, KEYED};
 use crate::random::Random as _;
 use crate::world::actor::{BoxedActor, ClientId};
-use klamm_core::id::LeaderEpoch;
-use klamm_core::rng::{self, Rng};
+use klamm_protocol::id::LeaderEpoch;
+use klamm_protocol::rng::{self, Rng};
 use std::time::Duration;
 
 pub(crate) const GROUP: &str = "queue";

@@ -2,8 +2,8 @@
 
 use super::Task;
 use crate::workload::script::Outcome;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::time::Instant;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::time::Instant;
 
 /// What one member runs.
 #[derive(Clone, Debug)]

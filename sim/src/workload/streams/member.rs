@@ -2,11 +2,11 @@
 
 use super::ledger::Claim;
 use crate::workload::script::{MemberCommit, Outcome, Script, commit_request, require_ok};
-use klamm_core::collections::SortedSet;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::PartitionIndex;
-use klamm_core::time::Instant;
-use klamm_core::wire::api::streams_group_heartbeat::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, TaskIds, Topology};
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::streams_group_heartbeat::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, TaskIds, Topology};
 use std::time::Duration;
 
 /// No coordinator removes a member sooner after its join: the session and rebalance timeouts are 45 s, on a clock that may be fast.

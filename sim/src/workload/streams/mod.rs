@@ -12,8 +12,8 @@ use crate::plan::current::Plan;
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::random::Random as _;
 use crate::world::actor::{BoxedActor, ClientId};
-use klamm_core::rng::{self, Rng};
-use klamm_core::wire::api::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::wire::api::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
 use std::time::Duration;
 
 const GROUP: &str = "stream-processor";

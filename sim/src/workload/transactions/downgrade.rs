@@ -4,8 +4,8 @@ use super::Setting;
 use crate::plan::current::Plan;
 use crate::workload::script::{Script, ScriptActor};
 use crate::world::actor::Actor;
-use klamm_core::controller::features::TRANSACTION_FEATURE;
-use klamm_core::wire::api::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;
+use klamm_protocol::wire::api::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);

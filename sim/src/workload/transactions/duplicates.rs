@@ -4,11 +4,11 @@
 
 use crate::random::Random as _;
 use crate::world::actor::{Actor, FromClient, ToClient};
-use klamm_core::client::io::Address;
-use klamm_core::id::{CallId, ConnId};
-use klamm_core::protocol::{ApiKey, Request};
-use klamm_core::rng::Rng;
-use klamm_core::time::{Instant, Now};
+use klamm_protocol::address::Address;
+use klamm_protocol::id::{CallId, ConnId};
+use klamm_protocol::rng::Rng;
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::{ApiKey, Request};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

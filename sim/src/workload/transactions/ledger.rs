@@ -1,8 +1,8 @@
 //! What writers know of their transactions, and the rules for what `read_committed` readers see of them.
 
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::id::PartitionIndex;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::PartitionIndex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 

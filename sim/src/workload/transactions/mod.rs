@@ -25,8 +25,8 @@ use crate::random::Random as _;
 use crate::world::actor::{Actor, ClientId};
 use crate::world::process::{Process, Supervisor};
 use duplicates::Duplicator;
-use klamm_core::client::io::Address;
-use klamm_core::rng::{self, Rng};
+use klamm_protocol::address::Address;
+use klamm_protocol::rng::{self, Rng};
 use std::time::Duration;
 
 /// The number of the first client.

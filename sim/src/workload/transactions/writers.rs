@@ -5,10 +5,10 @@ use super::{Setting, pause};
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::random::Random as _;
 use crate::world::process::{Consumer, Process, TransactionalProducer};
-use klamm_core::client::GroupOffsets;
-use klamm_core::client::consumer::{GroupConfig, Isolation, Protocol};
-use klamm_core::client::producer::transactional::TransactionError;
-use klamm_core::rng::Rng;
+use klamm_client::GroupOffsets;
+use klamm_client::consumer::{GroupConfig, Isolation, Protocol};
+use klamm_client::producer::transactional::TransactionError;
+use klamm_protocol::rng::Rng;
 use std::time::Duration;
 
 pub(super) const GROUP: &str = "txn-processors";

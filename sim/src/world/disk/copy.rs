@@ -1,7 +1,7 @@
 //! A snapshot of a whole disk, which an operator can put back.
 
 use super::{Disk, Ino, Inode, NameChange};
-use klamm_core::collections::SortedMap;
+use klamm_protocol::collections::SortedMap;
 
 /// What a disk held at one moment, including what was not synced yet.
 #[derive(Clone, Debug)]

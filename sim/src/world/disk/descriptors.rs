@@ -1,7 +1,7 @@
 //! The open files of one process on one disk.
 
 use super::Ino;
-use klamm_core::collections::SortedMap;
+use klamm_protocol::collections::SortedMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 #[derive(Debug, Default)]

@@ -6,8 +6,8 @@ use super::{Bites, Cost, Faults, Ino, NameChange, Pace, State, below, folder_of}
 use crate::world::chance::{Chance, Matter};
 use crate::world::disk::inode::{Inode, SECTOR};
 use bytes::Bytes;
-use klamm::fs::{Entry, File, Fs, Open, Space};
-use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_sys::fs::{Entry, File, Fs, Open, Space};
 use std::io::{Error, ErrorKind, Result};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -298,7 +298,7 @@ impl Disk {
 
     /// Whether a file still holds a bit that flipped.
     #[must_use]
-    pub fn is_rotten(&self) -> bool {
+    pub(crate) fn is_rotten(&self) -> bool {
         let state = self.lock_state();
         state.bites.rotten > 0 && state.names.values().flatten().any(|ino| state.inodes[*ino].is_rotten())
     }

@@ -2,7 +2,7 @@
 
 use super::sectors;
 use crate::random::Random as _;
-use klamm_core::rng::{self, Rng};
+use klamm_protocol::rng::{self, Rng};
 use rand::seq::SliceRandom as _;
 use std::ops::Range;
 use std::sync::Arc;

@@ -22,8 +22,8 @@ pub(crate) use stall::Stall;
 
 use crate::random::Random as _;
 use crate::world::chance::Lot;
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::rng;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::rng;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
@@ -104,7 +104,7 @@ impl Bites {
 
     /// Whether a crash took something with it that was not synced.
     #[must_use]
-    pub fn has_lost(&self) -> bool {
+    pub(crate) fn has_lost(&self) -> bool {
         self.lost_writes > 0 || self.torn_writes > 0 || self.lost_names > 0
     }
 }
@@ -353,7 +353,7 @@ mod tests {
     use super::*;
     use crate::world::chance::Chance;
     use bytes::Bytes;
-    use klamm::fs::{File as _, Fs as _, Open};
+    use klamm_sys::fs::{File as _, Fs as _, Open};
     use std::sync::Arc;
     use std::task::{Context, Poll, Waker};
 
@@ -474,7 +474,7 @@ mod tests {
         disk.faults(|faults| faults.capacity = Some(10));
         let file = now(disk.open("a", Open::New)).unwrap();
         let error = now(file.write_at(0, &[Bytes::from_static(b"twelve bytes")])).unwrap_err();
-        assert!(klamm::fs::is_full(&error));
+        assert!(klamm_sys::fs::is_full(&error));
         assert_eq!(disk.used(), 10);
         disk.crash(false);
         now(file.write_at(0, &[Bytes::new()])).unwrap_err();

@@ -4,8 +4,8 @@
 
 use super::SECTOR;
 use crate::random::Random as _;
-use klamm_core::collections::SortedSet;
-use klamm_core::rng::Rng;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::rng::Rng;
 
 /// Applies `writes`, each a position and its bytes, to some sectors of `file`. A sector is written whole, so it has a prefix of the writes to it.
 /// Returns how many writes are incomplete.
@@ -38,7 +38,7 @@ mod tests {
     fn each_sector_has_a_prefix_of_its_writes_whatever_the_others_have() {
         let outcome = |seed| {
             let mut file = vec![9; 100];
-            let torn = write_some(&mut file, &[(100, &[1; 1000]), (1100, &[2; 100])], &mut klamm_core::rng::stream(seed, "sectors"));
+            let torn = write_some(&mut file, &[(100, &[1; 1000]), (1100, &[2; 100])], &mut klamm_protocol::rng::stream(seed, "sectors"));
             let parts = [0..100, 100..512, 512..1024, 1024..1100, 1100..1200].map(|part| {
                 assert!(file[part.clone()].iter().all(|byte| *byte == file[part.start]));
                 file[part.start]

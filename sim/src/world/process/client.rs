@@ -1,13 +1,14 @@
 //! Producers and consumers of an application: the core's machines, to be awaited.
 
 use super::shell::{Hold, Shell};
-use klamm_core::client::consumer::{self, Command, Event};
-use klamm_core::client::producer::{self, Failure, NewRecord, Token};
-use klamm_core::client::{GroupOffsets, Topic, TopicPartition};
-use klamm_core::collections::SortedMap;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::Offset;
-use klamm_core::wire::record::{Payload, Record};
+use klamm_client::GroupOffsets;
+use klamm_client::consumer::{self, Command, Event};
+use klamm_client::producer::{self, Failure, NewRecord, Token};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Offset;
+use klamm_protocol::topic::{Topic, TopicPartition};
+use klamm_protocol::wire::record::{Payload, Record};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;

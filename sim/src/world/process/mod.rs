@@ -11,12 +11,13 @@ pub use transactional::TransactionalProducer;
 
 use crate::random::Random as _;
 use crate::world::actor::{Actor, FromClient, ToClient};
-use klamm_core::client::consumer::{self, GroupConfig, Isolation, Reset};
-use klamm_core::client::io::{Address, Common};
-use klamm_core::client::producer;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::rng;
-use klamm_core::time::{Instant, Now, Timestamp};
+use klamm_client::consumer::{self, GroupConfig, Isolation, Reset};
+use klamm_client::io::Common;
+use klamm_client::producer;
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::rng;
+use klamm_protocol::time::{Instant, Now, Timestamp};
 use shell::Shell;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -137,8 +138,8 @@ impl Process {
     /// A member of a share group that subscribes to `topics`. Set the group's configs with [`World::group_config`](crate::app::World::group_config).
     #[must_use]
     pub fn share_consumer(&self, group: &str, topics: &[&str]) -> ShareConsumer {
-        let config = klamm_core::client::share::Config::new(self.common(), group, topics.iter().copied());
-        ShareConsumer::new(&self.shell, klamm_core::client::share::ShareConsumer::new(config, self.another_seed()))
+        let config = klamm_client::share::Config::new(self.common(), group, topics.iter().copied());
+        ShareConsumer::new(&self.shell, klamm_client::share::ShareConsumer::new(config, self.another_seed()))
     }
 
     fn common(&self) -> Common {

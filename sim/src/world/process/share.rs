@@ -1,9 +1,9 @@
 //! An application's share consumer.
 
 use super::shell::{Hold, Shell};
-use klamm_core::client::producer::Token;
-use klamm_core::client::share::{self, Acknowledgement, Command, Delivery, Event};
-use klamm_core::error::ErrorCode;
+use klamm_client::producer::Token;
+use klamm_client::share::{self, Acknowledgement, Command, Delivery, Event};
+use klamm_protocol::error::ErrorCode;
 use std::cell::RefCell;
 use std::rc::Rc;
 

@@ -3,11 +3,11 @@
 //! Machines name connections and calls by numbers of their own. Outside each has the number of its machine in front.
 
 use crate::world::actor::{FromClient, ToClient};
-use klamm::client::driver::Machine;
-use klamm_core::client::{Effect, Input};
-use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::id::{CallId, ConnId};
-use klamm_core::time::{Instant, Now};
+use klamm_client::{Effect, Input};
+use klamm_net::client::driver::Machine;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::{CallId, ConnId};
+use klamm_protocol::time::{Instant, Now};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;

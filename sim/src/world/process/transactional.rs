@@ -2,10 +2,10 @@
 
 use super::client::record;
 use super::shell::{Hold, Shell};
-use klamm_core::client::GroupOffsets;
-use klamm_core::client::producer::Token;
-use klamm_core::client::producer::transactional::{self, Command, Event, TransactionError};
-use klamm_core::error::ErrorCode;
+use klamm_client::GroupOffsets;
+use klamm_client::producer::Token;
+use klamm_client::producer::transactional::{self, Command, Event, TransactionError};
+use klamm_protocol::error::ErrorCode;
 use std::cell::RefCell;
 use std::rc::Rc;
 

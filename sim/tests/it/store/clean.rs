@@ -3,19 +3,19 @@
 
 use super::pace::Slow;
 use bytes::Bytes;
-use klamm::store::{Identity, MetaProperties, Opened, Options, Store, format, open};
-use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
-use klamm_core::log::Recovered;
-use klamm_core::log::clean::Terms;
-use klamm_core::log::producers::Producers;
-use klamm_core::rng::{Rng, stream};
-use klamm_core::store::Cleaned;
-use klamm_core::store::op::{StoreOp, Stored};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::record::{BatchBuilder, Identity as Producer, Payload, Record, Records};
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::log::Recovered;
+use klamm_log::log::clean::Terms;
+use klamm_log::log::producers::Producers;
+use klamm_log::store::Cleaned;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
+use klamm_protocol::rng::{Rng, stream};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity as Producer, Payload, Record, Records};
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::{Identity, MetaProperties, Opened, Options, Store, format, open};
 use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 

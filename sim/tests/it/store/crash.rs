@@ -2,20 +2,20 @@
 
 use super::pace::Slow;
 use bytes::Bytes;
-use klamm::store::{Identity, JOURNAL_FILES, MetaProperties, Opened, Options, Store, format, open};
-use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
-use klamm_core::log::epochs::Epochs;
-use klamm_core::log::producers::Producers;
-use klamm_core::log::segments::Segment;
-use klamm_core::log::{FoundDir, FoundLog, Recovered};
-use klamm_core::rng::{Rng, stream};
-use klamm_core::store::StoreFault;
-use klamm_core::store::op::{Outcome, StoreOp, Stored};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::record::{BatchBuilder, Identity as Producer, Payload, Records};
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::log::epochs::Epochs;
+use klamm_log::log::producers::Producers;
+use klamm_log::log::segments::Segment;
+use klamm_log::log::{FoundDir, FoundLog, Recovered};
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{Outcome, StoreOp, Stored};
+use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
+use klamm_protocol::rng::{Rng, stream};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity as Producer, Payload, Records};
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::{Identity, JOURNAL_FILES, MetaProperties, Opened, Options, Store, format, open};
 use rand::RngExt as _;
 use std::collections::BTreeMap;
 

@@ -1,14 +1,14 @@
 //! What a full disk refuses to do with a whole log is done when there is room, and survives a crash then as if nothing had been.
 
 use super::pace::Slow;
-use klamm::store::{Identity, MetaProperties, Opened, Options, Store, contract, format, open};
-use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_core::log::FoundLog;
-use klamm_core::log::checkpoint::STARTS_FILE;
-use klamm_core::store::StoreFault;
-use klamm_core::store::op::{StoreOp, Stored};
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::log::FoundLog;
+use klamm_log::log::checkpoint::STARTS_FILE;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::{Identity, MetaProperties, Opened, Options, Store, contract, format, open};
 
 const DIR: DirId = DirId(0);
 const LOG: LogId = LogId(1);
@@ -98,7 +98,7 @@ fn a_directory_is_not_marked_clean_until_the_files_that_kafka_trusts_are_saved()
             }
             let closed = full.slow.block_on(full.store.close("mark".into())).remove(0).1;
             assert_eq!(closed, if is_retried { Ok(()) } else { Err(StoreFault::Full) }, "{name}");
-            assert_eq!(full.disk.content(klamm::store::CLEAN_FILE).is_some(), is_retried, "{name}");
+            assert_eq!(full.disk.content(klamm_store::CLEAN_FILE).is_some(), is_retried, "{name}");
         }
     }
 }

@@ -1,19 +1,19 @@
 //! Damage to bytes that Kafka's formats leave without a checksum is harmless or reported. It never changes what the store returns.
 
 use super::pace::Slow;
-use klamm::store::{Identity, MetaProperties, OpenError, Options, Store, contract, format, open};
-use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_core::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
-use klamm_core::log::clean::Terms;
-use klamm_core::log::producers::Producers;
-use klamm_core::log::{FoundDir, Recovered};
-use klamm_core::store::StoreFault;
-use klamm_core::store::op::{StoreOp, Stored};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::record::{self, BatchBuilder, Payload};
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
+use klamm_log::log::clean::Terms;
+use klamm_log::log::producers::Producers;
+use klamm_log::log::{FoundDir, Recovered};
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{self, BatchBuilder, Payload};
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::{Identity, MetaProperties, OpenError, Options, Store, contract, format, open};
 use std::collections::BTreeSet;
 
 const DIR: DirId = DirId(0);
@@ -53,7 +53,7 @@ fn batches(offsets: Offsets) -> Vec<Batch> {
     let batch = |n: usize| {
         let mut builder = BatchBuilder::new(Compression::None, None);
         builder.push(Timestamp(TIMES[n]), &Payload { key: Some(n.to_string().into()), value: Some("v".into()), headers: Vec::new() });
-        let stamped = builder.finish(record::Identity::NONE).stamp(Offset(offsets[n]), klamm_core::id::LeaderEpoch(BATCH_EPOCHS[n]));
+        let stamped = builder.finish(record::Identity::NONE).stamp(Offset(offsets[n]), klamm_protocol::id::LeaderEpoch(BATCH_EPOCHS[n]));
         Batch::first(&stamped.pieces().flatten().copied().collect()).expect("a valid batch")
     };
     (0..10).map(batch).collect()
@@ -347,7 +347,7 @@ fn a_flipped_state_file_never_reaches_the_broker() {
 
 #[test]
 fn a_flipped_or_lost_catch_up_checkpoint_or_directory_id_file_reaches_the_broker_without_its_content() {
-    use klamm_core::broker::{CATCH_UP_FILE, DIR_IDS_FILE};
+    use klamm_log::files::{CATCH_UP_FILE, DIR_IDS_FILE};
     for (name, is_lost) in [CATCH_UP_FILE, DIR_IDS_FILE].into_iter().flat_map(|name| [(name, false), (name, true)]) {
         let mut node = Node::empty();
         node.save(name, "0\nt-0 unknown\n");
@@ -371,7 +371,7 @@ fn a_flipped_directory_id_is_refused() {
 
 #[test]
 fn a_misnamed_segment_is_kept() {
-    use klamm::fs::Fs as _;
+    use klamm_sys::fs::Fs as _;
     let mut node = Node::filled(DENSE, Stop::Clean);
     let bytes = node.disk.content(&path(5, "log"));
     node.slow.block_on(node.disk.rename(&path(5, "log"), &path(15, "log"))).expect("it is there");
@@ -458,7 +458,7 @@ fn misleading_index_damage() -> Option<String> {
 
 #[test]
 fn torn_or_corrupt_indexes_do_not_mislead_the_recovery_that_they_shorten() {
-    use klamm_core::probe::{Mutation, activate};
+    use klamm_protocol::probe::{Mutation, activate};
     assert_eq!(misleading_index_damage(), None);
     activate(Some(Mutation::TornTimeIndexTrusted));
     let found = misleading_index_damage();

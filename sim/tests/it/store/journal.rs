@@ -2,16 +2,16 @@
 
 use super::pace::Slow;
 use bytes::Bytes;
-use klamm::fs::{Fs as _, Open};
-use klamm::store::repair::Directory;
-use klamm::store::takeover::take_over;
-use klamm::store::{BOUNDS_FILE, Identity, JOURNAL_FILES, MetaProperties, OpenError, Opened, Options, Store, contract, format, open};
-use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_core::passes;
-use klamm_core::store::StoreFault;
-use klamm_core::store::op::StoreOp;
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_protocol::passes;
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::repair::Directory;
+use klamm_store::takeover::take_over;
+use klamm_store::{BOUNDS_FILE, Identity, JOURNAL_FILES, MetaProperties, OpenError, Opened, Options, Store, contract, format, open};
+use klamm_sys::fs::{Fs as _, Open};
 
 const DIR: DirId = DirId(0);
 const JOURNAL_BYTES: u64 = 64 << 10;

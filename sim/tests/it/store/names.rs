@@ -1,11 +1,11 @@
 //! Many folders made and unmade at once share the syncs of their names: whatever a crash leaves, what was acknowledged stays.
 
 use super::pace::Slow;
-use klamm::store::{Identity, MetaProperties, Opened, Options, format, open};
-use klamm_core::id::{BrokerId, DirId, LogId, Ticket, Uuid};
-use klamm_core::store::op::StoreOp;
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::id::{BrokerId, DirId, LogId, Ticket, Uuid};
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::{Identity, MetaProperties, Opened, Options, format, open};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 

@@ -1,11 +1,11 @@
 //! A directory that fails while its logs are recovered is offline, and its logs are nobody's: their numbers are given anew.
 
 use super::pace::Slow;
-use klamm::store::{Identity, MetaProperties, Opened, Options, format, open};
-use klamm_core::id::{BrokerId, DirId, LogId, Ticket, Uuid};
-use klamm_core::store::op::{StoreOp, Stored};
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{BrokerId, DirId, LogId, Ticket, Uuid};
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::{Identity, MetaProperties, Opened, Options, format, open};
 
 #[test]
 fn numbers_of_logs_in_a_directory_that_fails_at_the_start_are_given_anew() {

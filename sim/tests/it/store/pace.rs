@@ -1,7 +1,7 @@
 //! An executor for one future on a slow disk: time passes when everything waits.
 
-use klamm_core::rng::{Rng, stream};
-use klamm_sim::disk::{Cost, Pace};
+use klamm_protocol::rng::{Rng, stream};
+use klamm_sim::world::disk::{Cost, Pace};
 use rand::RngExt as _;
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};

@@ -1,12 +1,12 @@
 //! The metadata log does not wait for the data logs in its directory.
 
 use super::pace::Slow;
-use klamm::store::{Identity, MetaProperties, Options, contract, format, open};
-use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_core::store::op::StoreOp;
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::{Identity, MetaProperties, Options, contract, format, open};
 
 #[test]
 fn a_sync_of_the_metadata_log_overtakes_those_of_data_logs() {

@@ -2,14 +2,14 @@
 
 use super::full::{Full, create};
 use bytes::Bytes;
-use klamm_core::id::{DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence};
-use klamm_core::log::producers::{Producers, Verdict};
-use klamm_core::passes;
-use klamm_core::store::op::{StoreOp, Stored};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::records::marker::Marker;
+use klamm_log::log::producers::{Producers, Verdict};
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::passes;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::records::marker::Marker;
 
 const LOG: LogId = LogId(1);
 

@@ -1,16 +1,16 @@
 //! A repair of a compacted log with transactions drops only what the corrupt bytes can have affected.
 
 use super::pace::Slow;
-use klamm::store::repair::Directory;
-use klamm::store::{Identity, MetaProperties, Options, format, open};
-use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
-use klamm_core::store::op::StoreOp;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::record::{self, BatchBuilder, Payload};
-use klamm_core::wire::records::marker::Marker;
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{self, BatchBuilder, Payload};
+use klamm_protocol::wire::records::marker::Marker;
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::repair::Directory;
+use klamm_store::{Identity, MetaProperties, Options, format, open};
 use std::ops::Range;
 
 const SEGMENT: &str = "t-0/00000000000000000000.log";

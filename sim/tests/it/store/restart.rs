@@ -1,11 +1,11 @@
 //! A restart that a crash cuts short, at each disk completion: what is left is all of the old log, or the new one.
 
 use super::pace::Slow;
-use klamm::store::{Identity, MetaProperties, Opened, Options, format, open};
-use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_core::store::op::{StoreOp, Stored};
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::{Identity, MetaProperties, Opened, Options, format, open};
 
 const DIR: DirId = DirId(0);
 const LOG: LogId = LogId(1);
@@ -30,7 +30,7 @@ pub(crate) fn run(seed: u64, completions: u64, power: bool) -> (Left, bool) {
     let Opened { mut store, .. } = slow.block_on(open(vec![(DIR, disk.clone())], &identity, Options::default()));
     let mut ops = vec![StoreOp::Create { log: LOG, dir: DIR, name: "t-0".to_owned(), topic: Uuid([2; 16]) }];
     for base in (0..OLD_END).step_by(10) {
-        let batches = vec![klamm::store::contract::batch(base, i32::try_from(base).expect("small"), 10, 1000 + base, 20)];
+        let batches = vec![klamm_store::contract::batch(base, i32::try_from(base).expect("small"), 10, 1000 + base, 20)];
         ops.push(StoreOp::Append { log: LOG, at: Offset(base), batches });
         ops.push(StoreOp::Sync { log: LOG });
         if base == 20 || base == 40 {

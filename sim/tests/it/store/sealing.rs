@@ -2,16 +2,16 @@
 //! come to be synced once more.
 
 use super::pace::Slow;
-use klamm::fs::{File as _, Fs as _, Open};
-use klamm::store::{Identity, MetaProperties, Options, Store, contract, format, open};
-use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_core::log::checkpoint;
-use klamm_core::log::clean::Terms;
-use klamm_core::store::StoreFault;
-use klamm_core::store::op::{StoreOp, Stored};
-use klamm_core::time::Timestamp;
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::log::checkpoint;
+use klamm_log::log::clean::Terms;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_protocol::time::Timestamp;
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::{Identity, MetaProperties, Options, Store, contract, format, open};
+use klamm_sys::fs::{File as _, Fs as _, Open};
 use std::collections::BTreeSet;
 
 const DIR: DirId = DirId(0);
@@ -111,10 +111,10 @@ fn an_index_that_cannot_be_rebuilt_on_a_full_disk_does_not_stay() {
         let index = disk.open("t-0/00000000000000000030.index", Open::Empty).await.expect("there is room");
         index.write_at(0, &[vec![7; 16].into()]).await.expect("there is room");
     });
-    assert_eq!(klamm_sim::derived::wrong(&disk).len(), 1);
+    assert_eq!(klamm_sim::check::derived::wrong(&disk).len(), 1);
     disk.faults(|faults| faults.capacity = Some(0));
     let _store = started(&slow, &disk);
-    assert_eq!(klamm_sim::derived::wrong(&disk), [""; 0]);
+    assert_eq!(klamm_sim::check::derived::wrong(&disk), [""; 0]);
 }
 
 /// The first thing that fails of all that is asked at once after a start.

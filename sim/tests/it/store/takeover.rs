@@ -2,19 +2,19 @@
 
 use super::pace::Slow;
 use bytes::{Buf as _, BufMut as _, Bytes};
-use klamm::fs::{File as _, Fs as _, Open};
-use klamm::store::takeover::{CLEANER_FILE, take_over};
-use klamm::store::{CLEAN_FILE, Identity, MetaProperties, Options, format, open};
-use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
-use klamm_core::log::aborted::{AbortedTxn, index_path};
-use klamm_core::log::clean::Terms;
-use klamm_core::store::op::{StoreOp, Stored};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::record::{self, BatchBuilder, Payload};
-use klamm_core::wire::records::marker::Marker;
-use klamm_sim::chance::Chance;
-use klamm_sim::disk::Disk;
+use klamm_log::log::aborted::{AbortedTxn, index_path};
+use klamm_log::log::clean::Terms;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{self, BatchBuilder, Payload};
+use klamm_protocol::wire::records::marker::Marker;
+use klamm_sim::world::chance::Chance;
+use klamm_sim::world::disk::Disk;
+use klamm_store::takeover::{CLEANER_FILE, take_over};
+use klamm_store::{CLEAN_FILE, Identity, MetaProperties, Options, format, open};
+use klamm_sys::fs::{File as _, Fs as _, Open};
 use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,7 @@ struct KafkaDir {
 impl KafkaDir {
     /// Even seeds are compacted. One in three is shut down cleanly.
     fn new(seed: u64) -> Self {
-        let (mut dir, mut rng) = (Self::default(), klamm_core::rng::stream(seed, "kafka"));
+        let (mut dir, mut rng) = (Self::default(), klamm_protocol::rng::stream(seed, "kafka"));
         for offset in 0..END {
             if offset % SEGMENT_OFFSETS == 0 && offset > 0 {
                 dir.snapshot(offset);

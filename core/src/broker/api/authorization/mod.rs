@@ -16,11 +16,11 @@ pub(super) use rules::{Verdict, authorize};
 
 use crate::broker::context::{Context, SecurityEvent};
 use crate::broker::metadata::MetadataManager;
-use crate::error::ErrorCode;
-use crate::id::Uuid;
-use crate::probe;
-use crate::security::Identity;
-use crate::security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use klamm_metadata::security::Identity;
+use klamm_metadata::security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::probe;
 
 /// What one sender may do, according to the committed metadata.
 pub(crate) struct Access<'a> {

@@ -2,17 +2,17 @@
 
 use super::Access;
 use super::rules::TOPIC;
-use crate::collections::{SortedMap, SortedSet};
-use crate::error::ErrorCode;
-use crate::id::{LeaderEpoch, Offset, Uuid};
-use crate::protocol::{ApiKey, Request, Response};
-use crate::security::acl::{CLUSTER_NAME, Operation as Op, ResourceType};
-use crate::wire::api::consumer_group_describe::DescribedGroup;
-use crate::wire::api::create_topics::CreatableTopicResult;
-use crate::wire::api::metadata::{MetadataRequest, MetadataResponse, MetadataResponseTopic};
-use crate::wire::api::offset_fetch::OffsetFetchResponse;
-use crate::wire::api::share_group_describe::DescribedGroup as DescribedShareGroup;
-use crate::wire::api::streams_group_describe::DescribedGroup as DescribedStreamsGroup;
+use klamm_metadata::security::acl::{CLUSTER_NAME, Operation as Op, ResourceType};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
+use klamm_protocol::wire::api::consumer_group_describe::DescribedGroup;
+use klamm_protocol::wire::api::create_topics::CreatableTopicResult;
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataResponse, MetadataResponseTopic};
+use klamm_protocol::wire::api::offset_fetch::OffsetFetchResponse;
+use klamm_protocol::wire::api::share_group_describe::DescribedGroup as DescribedShareGroup;
+use klamm_protocol::wire::api::streams_group_describe::DescribedGroup as DescribedStreamsGroup;
+use klamm_protocol::{ApiKey, Request, Response};
 use std::collections::BTreeSet;
 
 /// The errors of a whole group, which version 1 of `OffsetFetch` reports for each partition instead of an offset.

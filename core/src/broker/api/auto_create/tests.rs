@@ -1,11 +1,11 @@
 use super::{AutoTopicCreation, LOGGED_EXPIRY, LOGGED_MAX};
 use crate::broker::RecoveredNode;
 use crate::broker::fixture::{Fixture, config, topic};
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::partition::OFFSETS_TOPIC;
-use crate::protocol::Request;
-use crate::time::Instant;
+use klamm_metadata::controller::Image;
+use klamm_protocol::Request;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::time::Instant;
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
 use std::time::Duration;
 
 /// The partition count and replication factor that a broker asks the controller for.

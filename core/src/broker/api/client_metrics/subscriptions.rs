@@ -1,12 +1,12 @@
 //! Finds what the cluster's subscriptions ask of one client.
 
 use crate::broker::context::Context;
-use crate::collections::SortedSet;
-use crate::config::Properties;
-use crate::config::client_metrics::{INTERVAL_MS_DEFAULT, SELECTORS, SUBSCRIPTIONS_MAX, Subscription};
-use crate::controller::Image;
-use crate::id::Uuid;
-use crate::mutant;
+use klamm_config::Properties;
+use klamm_config::client_metrics::{INTERVAL_MS_DEFAULT, SELECTORS, SUBSCRIPTIONS_MAX, Subscription};
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::mutant;
 
 /// The prefix that stands for all metrics.
 const ALL: &str = "*";

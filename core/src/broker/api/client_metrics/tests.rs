@@ -1,14 +1,14 @@
 use super::{Client, ClientMetrics, PUSHED_BYTES_MAX};
 use crate::broker::fixture::{Fixture, catches};
-use crate::controller::Image;
-use crate::controller::record::Record;
-use crate::error::ErrorCode as E;
-use crate::id::{ConnId, Uuid};
-use crate::probe::Mutation;
-use crate::wire::api::api_versions::ApiVersionsRequest;
-use crate::wire::api::get_telemetry_subscriptions::{GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse};
-use crate::wire::api::push_telemetry::PushTelemetryRequest;
-use crate::wire::records::metadata::ConfigRecord;
+use klamm_metadata::controller::Image;
+use klamm_metadata::controller::record::Record;
+use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::id::{ConnId, Uuid};
+use klamm_protocol::probe::Mutation;
+use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
+use klamm_protocol::wire::api::get_telemetry_subscriptions::{GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse};
+use klamm_protocol::wire::api::push_telemetry::PushTelemetryRequest;
+use klamm_protocol::wire::records::metadata::ConfigRecord;
 
 struct Test {
     f: Fixture,

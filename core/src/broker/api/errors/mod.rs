@@ -2,8 +2,8 @@
 
 mod requests;
 
-use crate::error::ErrorCode;
-use crate::protocol::{ApiKey, Request, Response};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::{ApiKey, Request, Response};
 
 /// The error that every entry of a request gets.
 #[derive(Clone, Copy)]
@@ -66,7 +66,7 @@ impl Rejected {
 /// A message with these fields, and defaults in the others.
 macro_rules! with {
     ($module:ident::$name:ident { $($field:ident $(: $value:expr)?),* $(,)? }) => {
-        crate::wire::api::$module::$name { $($field $(: $value)?,)* ..Default::default() }
+        klamm_protocol::wire::api::$module::$name { $($field $(: $value)?,)* ..Default::default() }
     };
 }
 use with;

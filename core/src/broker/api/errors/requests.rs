@@ -1,9 +1,9 @@
 //! The error response of each API. Source: `getErrorResponse` of Kafka's request classes.
 
 use super::{Failure, each, with};
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, Offset, ProducerEpoch, Uuid};
-use crate::protocol::{ApiKey, Request, Response};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, Offset, ProducerEpoch, Uuid};
+use klamm_protocol::{ApiKey, Request, Response};
 use std::collections::BTreeSet;
 
 pub(super) fn fail(request: &Request, failure: Failure<'_>) -> Option<Response> {
@@ -139,7 +139,7 @@ fn fail_share_groups(request: &Request, Failure { code: error_code, message, .. 
             with!(delete_share_group_offsets::DeleteShareGroupOffsetsResponseTopic { topic_name: t.topic_name.clone(), error_code, error_message: text() })
         }) }).into(),
         Request::DeleteShareGroupOffsets(_) => with!(delete_share_group_offsets::DeleteShareGroupOffsetsResponse { error_code, error_message: text() }).into(),
-        _ => return crate::share::protocol::error_response(request, error_code),
+        _ => return klamm_coordinator::share::protocol::error_response(request, error_code),
     })
 }
 

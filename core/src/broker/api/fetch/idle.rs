@@ -10,9 +10,9 @@ use crate::broker::config::period;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, ReplicaManager};
-use crate::partition::PartitionId;
-use crate::request::Token;
-use crate::{mutant, probe};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::request::Token;
+use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(10);

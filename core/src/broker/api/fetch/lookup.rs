@@ -6,14 +6,15 @@ use super::session::PartitionRequest;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, RemoteRead, ReplicaManager, check_leader_epoch};
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, LeaderEpoch, Offset};
-use crate::log::Log;
-use crate::log::snapshot::{SnapshotId, Standing};
-use crate::partition::leader::Leader;
-use crate::partition::{Partition, PartitionId};
-use crate::wire::batch::Compression;
-use crate::{mutant, probe};
+use klamm_log::log::Log;
+use klamm_log::log::snapshot::{SnapshotId, Standing};
+use klamm_log::partition::Partition;
+use klamm_log::partition::leader::Leader;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_protocol::wire::batch::Compression;
+use klamm_protocol::{mutant, probe};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lookup {

@@ -6,11 +6,11 @@ use super::session::PartitionRequest;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{CachedBlock, ReplicaManager};
-use crate::collections::SharedSort as _;
-use crate::id::Offset;
-use crate::partition::PartitionId;
-use crate::wire::api::fetch::{AbortedTransaction, PartitionData};
-use crate::{mutant, probe};
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::id::Offset;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::wire::api::fetch::{AbortedTransaction, PartitionData};
+use klamm_protocol::{mutant, probe};
 use std::ops::Range;
 
 impl Fetch {

@@ -5,12 +5,12 @@
 
 use super::Sender;
 use crate::broker::context::Context;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, LeaderEpoch, Offset};
-use crate::log::Log;
-use crate::partition::{Partition, Role};
-use crate::{mutant, probe};
+use klamm_log::log::Log;
+use klamm_log::partition::{Partition, Role};
+use klamm_metadata::controller::Image;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_protocol::{mutant, probe};
 
 /// A replica that can be read from.
 #[derive(Clone, Copy, Debug)]

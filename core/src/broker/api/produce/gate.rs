@@ -7,10 +7,10 @@ use super::validate::Rules;
 use crate::broker::api::connections::{Connections, QueuedRequest};
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use crate::collections::SortedSet;
-use crate::controller::Image;
-use crate::id::ConnId;
-use crate::protocol::Request;
+use klamm_metadata::controller::Image;
+use klamm_protocol::Request;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::ConnId;
 use std::collections::VecDeque;
 
 /// What the broker tells a driver about the requests given as [`Input::Produce`](crate::broker::Input::Produce).

@@ -15,20 +15,23 @@ use super::transactions::verify::Verifier;
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::{Appended, METADATA, ReplicaManager};
-use crate::collections::SortedSet;
-use crate::config::TopicConfig;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{ConnId, Offset, PartitionIndex, Uuid};
-use crate::partition::isr::Isr;
-use crate::partition::leader::ProduceWait;
-use crate::partition::{Owner, Partition, PartitionId, Role};
-use crate::protocol::Request;
-use crate::security::acl::Operation;
-use crate::time::{Instant, Timestamp};
-use crate::wire::api::produce::{PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse};
-use crate::wire::batch::{Batch, Compression};
-use crate::{mutant, probe};
+use klamm_config::TopicConfig;
+use klamm_log::partition::isr::Isr;
+use klamm_log::partition::leader::ProduceWait;
+use klamm_log::partition::{Owner, Partition, Role};
+use klamm_metadata::controller::Image;
+use klamm_metadata::security::acl::Operation;
+use klamm_protocol::Request;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{ConnId, Offset, PartitionIndex, Uuid};
+use klamm_protocol::time::{Instant, Timestamp};
+use klamm_protocol::wire::api::produce::{
+    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse,
+};
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::{mutant, probe};
 use record_check::{Progress, Submitted};
 use validate::{Faults, Refused, Rules, refused};
 

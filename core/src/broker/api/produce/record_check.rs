@@ -8,17 +8,17 @@
 //! no records. Everything else is a [`RecordCheck`], which the broker issues only for batches whose topic, leader and size it has accepted.
 
 use super::validate::{Refused, Rules, of_bad_batch, refused, unreadable};
-use crate::config::TopicConfig;
-use crate::error::ErrorCode;
-use crate::id::Offset;
-use crate::mutant;
-use crate::time::Timestamp;
-use crate::wire::Records;
-use crate::wire::api::produce::ProduceRequest;
-use crate::wire::batch::{BadBatch, Batch};
-use crate::wire::scan::finished;
-use crate::wire::structure::{PLAIN_BYTES_MAX, Summary, summarize};
-use crate::wire::work::{OverBudget, Work};
+use klamm_config::TopicConfig;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Offset;
+use klamm_protocol::mutant;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::Records;
+use klamm_protocol::wire::api::produce::ProduceRequest;
+use klamm_protocol::wire::batch::{BadBatch, Batch};
+use klamm_protocol::wire::scan::finished;
+use klamm_protocol::wire::structure::{PLAIN_BYTES_MAX, Summary, summarize};
+use klamm_protocol::wire::work::{OverBudget, Work};
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;

@@ -5,14 +5,15 @@ use super::validate::{Refused, refused};
 use crate::broker::api::connections::QueuedRequest;
 use crate::broker::api::transactions::verify::{Verifier, Writer};
 use crate::broker::replica::ReplicaManager;
-use crate::controller::Image;
-use crate::error::ErrorCode;
-use crate::id::{ConnId, Sequence};
-use crate::log::Log;
-use crate::partition::{Owner, PartitionId};
-use crate::protocol::Request;
-use crate::transaction::Producer;
-use crate::wire::batch::BatchHeader;
+use klamm_coordinator::transaction::Producer;
+use klamm_log::log::Log;
+use klamm_log::partition::Owner;
+use klamm_metadata::controller::Image;
+use klamm_protocol::Request;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{ConnId, Sequence};
+use klamm_protocol::wire::batch::BatchHeader;
 
 /// From this version on, a produce request adds its partitions to the transaction (KIP-890).
 const ADDS_PARTITIONS: i16 = 12;

@@ -1,19 +1,19 @@
 //! Validates a batch and its records against the topic's configuration (Kafka's `LogValidator`). Does not access the log. Records are read only
 //! when the header is not enough: for keys in compacted topics, for timestamps if their age is limited, and for recompression.
 
-use crate::config::TopicConfig;
-use crate::config::topic::TimestampType;
-use crate::error::ErrorCode;
-use crate::id::{LeaderEpoch, Offset};
-use crate::time::Timestamp;
-use crate::wire::api::produce::BatchIndexAndErrorMessage;
-use crate::wire::batch::{self, BadBatch, Batch, BatchHeader, Compression};
-use crate::wire::compress::BadCompression;
-use crate::wire::record::BadRecords;
-use crate::wire::scan::{self, Body, Head, Origin, Output, ScanError, finished};
-use crate::wire::structure::{PLAIN_BYTES_MAX, Summary};
-use crate::wire::work::{OverBudget, Work};
-use crate::{mutant, probe};
+use klamm_config::TopicConfig;
+use klamm_config::topic::TimestampType;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::produce::BatchIndexAndErrorMessage;
+use klamm_protocol::wire::batch::{self, BadBatch, Batch, BatchHeader, Compression};
+use klamm_protocol::wire::compress::BadCompression;
+use klamm_protocol::wire::record::BadRecords;
+use klamm_protocol::wire::scan::{self, Body, Head, Origin, Output, ScanError, finished};
+use klamm_protocol::wire::structure::{PLAIN_BYTES_MAX, Summary};
+use klamm_protocol::wire::work::{OverBudget, Work};
+use klamm_protocol::{mutant, probe};
 
 /// The rejection of one partition's batch.
 #[derive(Clone, Debug)]
@@ -215,11 +215,11 @@ const MISMATCH: &str = "the records do not match the batch header: wrong codec, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Properties;
-    use crate::config::layers::Layers;
-    use crate::wire::record::{BatchBuilder, Identity, Payload, Records};
-    use crate::wire::structure::summarize;
     use bytes::Bytes;
+    use klamm_config::Properties;
+    use klamm_config::layers::Layers;
+    use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload, Records};
+    use klamm_protocol::wire::structure::summarize;
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000);
 

@@ -5,17 +5,17 @@ use super::Components;
 use crate::broker::api::authorization::Access;
 use crate::broker::api::delayed::tokens_of;
 use crate::broker::coordination::{Persister, Requester, Results};
-use crate::collections::SortedMap;
-use crate::config::share::GROUP_ID_MAX;
-use crate::coordinator::Coordinator;
-use crate::error::ErrorCode;
-use crate::id::{ConnId, Offset, PartitionIndex, Uuid};
-use crate::partition::PartitionId;
-use crate::request::Token;
-use crate::security::Identity;
-use crate::security::acl::Operation;
-use crate::share::{ShareKey, StateOp};
-use crate::wire::api::describe_share_group_offsets::{
+use klamm_config::share::GROUP_ID_MAX;
+use klamm_coordinator::groups::Coordinator;
+use klamm_coordinator::share::{ShareKey, StateOp};
+use klamm_metadata::security::Identity;
+use klamm_metadata::security::acl::Operation;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{ConnId, Offset, PartitionIndex, Uuid};
+use klamm_protocol::request::Token;
+use klamm_protocol::wire::api::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup as AskedGroup, DescribeShareGroupOffsetsResponse,
     DescribeShareGroupOffsetsResponseGroup as Group, DescribeShareGroupOffsetsResponsePartition as Partition,
     DescribeShareGroupOffsetsResponseTopic as Topic,

@@ -4,17 +4,17 @@
 //! batch: its producer if it may be aborted, and its last offset if compaction may have left a gap after it.
 
 use crate::broker::replica::CachedBlock;
-use crate::config::share::ShareSettings;
-use crate::id::Offset;
-use crate::log::aborted::AbortedTxn;
-use crate::mutant;
-use crate::partition::leader::Leader;
-use crate::share::{Demand, Span, Window};
-use crate::store::op::{StoreOp, Stored};
-use crate::time::Instant;
-use crate::wire::Records;
-use crate::wire::api::share_fetch::AcquiredRecords;
-use crate::wire::batch::Batch;
+use klamm_config::share::ShareSettings;
+use klamm_coordinator::share::{Demand, Span, Window};
+use klamm_log::log::aborted::AbortedTxn;
+use klamm_log::partition::leader::Leader;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::Offset;
+use klamm_protocol::mutant;
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::Records;
+use klamm_protocol::wire::api::share_fetch::AcquiredRecords;
+use klamm_protocol::wire::batch::Batch;
 
 /// Bytes of one partition that are loaded for a response.
 const LOADED_BYTES_MAX: u64 = 1 << 20;

@@ -1,16 +1,16 @@
 //! One form for `ShareFetch` and `ShareAcknowledge` requests, and for their responses.
 
 use crate::broker::config::ms;
-use crate::collections::SortedMap;
-use crate::config::share::{GROUP_ID_MAX, MEMBER_ID_MAX};
-use crate::error::ErrorCode;
-use crate::partition::PartitionId;
-use crate::protocol::{ApiKey, Response};
-use crate::share::{Demand, Holder};
-use crate::wire::api::share_acknowledge::{self as acknowledge, ShareAcknowledgeRequest, ShareAcknowledgeResponse};
-use crate::wire::api::share_fetch::{
+use klamm_config::share::{GROUP_ID_MAX, MEMBER_ID_MAX};
+use klamm_coordinator::share::{Demand, Holder};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::wire::api::share_acknowledge::{self as acknowledge, ShareAcknowledgeRequest, ShareAcknowledgeResponse};
+use klamm_protocol::wire::api::share_fetch::{
     AcknowledgementBatch, PartitionData, ShareFetchRequest, ShareFetchResponse, ShareFetchableTopicResponse,
 };
+use klamm_protocol::{ApiKey, Response};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,13 +3,13 @@
 //! A fetch examines only the partitions that were queued since they last had nothing, so idle partitions cost nothing.
 
 use super::request::{CLOSE, OPEN, ShareRequest};
-use crate::collections::SortedMap;
-use crate::error::ErrorCode;
-use crate::id::ConnId;
-use crate::partition::PartitionId;
-use crate::protocol::ApiKey;
-use crate::request::Token;
-use crate::share::{Holder, ShareKey};
+use klamm_coordinator::share::{Holder, ShareKey};
+use klamm_protocol::ApiKey;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::ConnId;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::request::Token;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

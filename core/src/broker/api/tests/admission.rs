@@ -4,14 +4,14 @@ use crate::broker::api::authentication::Sender;
 use crate::broker::api::connections::QueuedRequest;
 use crate::broker::context::LOCAL;
 use crate::broker::fixture::{Fixture, token};
-use crate::error::ErrorCode;
-use crate::id::{CorrelationId, ListenerId};
-use crate::protocol::{Request, RequestHeader, Response};
-use crate::request::Token;
-use crate::security::Identity;
-use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
-use crate::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use crate::wire::api::metadata::MetadataRequest;
+use klamm_metadata::security::Identity;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{CorrelationId, ListenerId};
+use klamm_protocol::request::Token;
+use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_protocol::wire::api::metadata::MetadataRequest;
+use klamm_protocol::{Request, RequestHeader, Response};
 
 fn client() -> Origin {
     Origin { token: token(0), version: 0, listener: Some(ListenerId(0)) }

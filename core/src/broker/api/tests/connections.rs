@@ -2,11 +2,11 @@ use crate::broker::Effect;
 use crate::broker::api::connections::{Connections, QueuedRequest};
 use crate::broker::context::{Completion, Phase};
 use crate::broker::fixture::{Fixture, token};
-use crate::id::{ConnId, CorrelationId, ListenerId};
-use crate::protocol::{Request, RequestHeader};
-use crate::wire::api::api_versions::ApiVersionsRequest;
-use crate::wire::api::metadata::MetadataRequest;
-use crate::wire::api::produce::{ProduceRequest, ProduceResponse};
+use klamm_protocol::id::{ConnId, CorrelationId, ListenerId};
+use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
+use klamm_protocol::wire::api::metadata::MetadataRequest;
+use klamm_protocol::wire::api::produce::{ProduceRequest, ProduceResponse};
+use klamm_protocol::{Request, RequestHeader};
 
 const CONN: ConnId = ConnId(1);
 

@@ -4,10 +4,10 @@ use crate::broker::api::throttling::Throttling;
 use crate::broker::fixture::{Fixture, ME, T0, TOPIC, at_ms, batch, token};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaEvent;
-use crate::id::{ConnId, ListenerId, Offset};
-use crate::invariant::tests::panics;
-use crate::protocol::Response;
-use crate::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use klamm_protocol::Response;
+use klamm_protocol::id::{ConnId, ListenerId, Offset};
+use klamm_protocol::testing::panics;
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 
 struct Test {
     f: Fixture,

@@ -1,7 +1,7 @@
 //! The usage of each quota, as the time until which its allowance is spent (the generic cell rate algorithm).
 
-use crate::collections::SortedMap;
-use crate::time::Instant;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::time::Instant;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The `throttle_time_ms` field of a response.
 
 use crate::broker::config::ms;
-use crate::protocol::Response;
+use klamm_protocol::Response;
 use std::time::Duration;
 
 /// Raises a response's throttle time to at least `delay`, and returns it.

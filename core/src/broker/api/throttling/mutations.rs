@@ -4,13 +4,13 @@
 use super::buckets::{Buckets, Meter};
 use crate::broker::api::errors::Rejected;
 use crate::broker::context::Context;
-use crate::controller::Image;
-use crate::controller::image::Topic;
-use crate::error::ErrorCode;
-use crate::protocol::Request;
-use crate::wire::api::create_partitions::CreatePartitionsRequest;
-use crate::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use crate::wire::api::delete_topics::DeleteTopicsRequest;
+use klamm_metadata::controller::Image;
+use klamm_metadata::controller::image::Topic;
+use klamm_protocol::Request;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::create_partitions::CreatePartitionsRequest;
+use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
 
 const EXCEEDED: ErrorCode = ErrorCode::THROTTLING_QUOTA_EXCEEDED;
 const MESSAGE: Option<&str> = Some("The throttling quota has been exceeded.");

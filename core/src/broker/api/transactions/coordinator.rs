@@ -4,24 +4,27 @@ use crate::broker::api::Origin;
 use crate::broker::context::Context;
 use crate::broker::coordination::{TransactionRuntime, is_transaction_v2, transaction_partition};
 use crate::broker::replica::ReplicaManager;
-use crate::collections::{SortedMap, SortedSet};
-use crate::controller::{Image, name};
-use crate::coordinator::{Topics as _, partition_for};
-use crate::error::ErrorCode;
-use crate::id::ConnId;
-use crate::id::{PartitionIndex, ProducerEpoch, ProducerId};
-use crate::partition::OFFSETS_TOPIC;
-use crate::protocol::Response;
-use crate::request::Token;
-use crate::transaction::{Operation, Part, Partitions, Producer, Reply};
-use crate::wire::api::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-use crate::wire::api::add_partitions_to_txn::{
+use klamm_coordinator::groups::{Topics as _, partition_for};
+use klamm_coordinator::transaction::{Operation, Part, Partitions, Producer, Reply};
+use klamm_metadata::controller::Image;
+use klamm_protocol::Response;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::ConnId;
+use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId};
+use klamm_protocol::request::Token;
+use klamm_protocol::topic::name;
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::api::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+use klamm_protocol::wire::api::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
     AddPartitionsToTxnTopic, AddPartitionsToTxnTopicResult, AddPartitionsToTxnTransaction,
 };
-use crate::wire::api::describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState};
-use crate::wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
-use crate::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use klamm_protocol::wire::api::describe_transactions::{
+    DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
+};
+use klamm_protocol::wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
+use klamm_protocol::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use std::time::Duration;
 
 /// How long a client's operation waits for the previous transaction to complete.

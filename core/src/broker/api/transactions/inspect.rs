@@ -2,18 +2,19 @@
 
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use crate::collections::SortedSet;
-use crate::controller::{Image, name};
-use crate::error::ErrorCode;
-use crate::id::{Offset, PartitionIndex, Sequence};
-use crate::log::producers::Producers;
-use crate::partition::Role;
-use crate::pattern::Matcher;
-use crate::transaction::{Status, TransactionCoordinator};
-use crate::wire::api::describe_producers::{
+use klamm_coordinator::transaction::{Status, TransactionCoordinator};
+use klamm_log::log::producers::Producers;
+use klamm_log::partition::Role;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{Offset, PartitionIndex, Sequence};
+use klamm_protocol::pattern::Matcher;
+use klamm_protocol::topic::name;
+use klamm_protocol::wire::api::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse,
 };
-use crate::wire::api::list_transactions::{ListTransactionsRequest, ListTransactionsResponse, TransactionState};
+use klamm_protocol::wire::api::list_transactions::{ListTransactionsRequest, ListTransactionsResponse, TransactionState};
 use std::collections::BTreeSet;
 
 pub(crate) fn list_transactions(

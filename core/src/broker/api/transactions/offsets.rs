@@ -5,11 +5,11 @@ use crate::broker::api::Origin;
 use crate::broker::context::Context;
 use crate::broker::coordination::GroupRuntime;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::Image;
-use crate::coordinator::{Caller, Client};
-use crate::error::ErrorCode;
-use crate::transaction::Producer;
-use crate::wire::api::txn_offset_commit::TxnOffsetCommitRequest;
+use klamm_coordinator::groups::{Caller, Client};
+use klamm_coordinator::transaction::Producer;
+use klamm_metadata::controller::Image;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::txn_offset_commit::TxnOffsetCommitRequest;
 
 pub(crate) fn writer(version: i16, body: &TxnOffsetCommitRequest) -> Writer<'_> {
     Writer {

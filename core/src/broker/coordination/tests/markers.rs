@@ -2,12 +2,12 @@
 
 use crate::broker::coordination::markers::MarkerSender;
 use crate::broker::fixture::{Fixture, PEER, T0, T1, catches, partition, topic};
-use crate::error::ErrorCode;
-use crate::id::{LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId};
-use crate::probe::Mutation;
-use crate::protocol::Request;
-use crate::transaction::{Decided, Producer};
-use crate::wire::api::write_txn_markers::{
+use klamm_coordinator::transaction::{Decided, Producer};
+use klamm_protocol::Request;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId};
+use klamm_protocol::probe::Mutation;
+use klamm_protocol::wire::api::write_txn_markers::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult, WriteTxnMarkersResponse,
 };
 

@@ -1,8 +1,8 @@
 //! A follower whose leader has compacted offsets that it still has to fetch. Any of them may have held a tombstone or a transaction marker.
 
 use super::*;
-use crate::id::{ProducerEpoch, ProducerId, Sequence};
-use crate::wire::batch::{BatchHeader, build};
+use klamm_protocol::id::{ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::wire::batch::{BatchHeader, build};
 
 impl Follower {
     /// Whether the log is deleted after a response with these batches.

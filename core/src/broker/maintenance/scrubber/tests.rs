@@ -1,12 +1,12 @@
 use super::{POSITION_FILE, Scrubber};
 use crate::broker::fixture::{Fixture, ME, T0, batch, config, found_log, partition, recovered, topic};
-use crate::id::{LeaderEpoch, LogId, Offset, PartitionIndex};
-use crate::log::segments::Segment;
-use crate::log::{FoundLog, Recovered};
-use crate::partition::PartitionId;
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
 use bytes::Bytes;
+use klamm_log::log::segments::Segment;
+use klamm_log::log::{FoundLog, Recovered};
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, LogId, Offset, PartitionIndex};
 
 /// Logs 1 and 2 have 20 batches each, and the scrubber reads one a second.
 struct Test {

@@ -6,15 +6,15 @@
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::replica::{ReplicaEvent, ReplicaManager};
-use crate::controller::Image;
-use crate::id::{LeaderEpoch, Offset, Ticket};
-use crate::partition::PartitionId;
-use crate::probe;
-use crate::remote::{RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment};
-use crate::store::op::{StoreOp, Stored};
-use crate::store::{FoundTime, StoreFault};
-use crate::time::{Instant, Timestamp};
-use crate::wire::batch::BatchHeader;
+use klamm_log::remote::{RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment};
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{FoundTime, StoreFault};
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, Offset, Ticket};
+use klamm_protocol::probe;
+use klamm_protocol::time::{Instant, Timestamp};
+use klamm_protocol::wire::batch::BatchHeader;
 use std::ops::Range;
 
 #[derive(Clone, Copy, Debug)]

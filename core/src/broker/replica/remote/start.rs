@@ -9,14 +9,14 @@
 use super::super::ReplicaManager;
 use super::super::events::ReplicaEvent;
 use crate::broker::context::Context;
-use crate::collections::SortedMap;
-use crate::config::remote::RemoteTopicId;
-use crate::controller::Image;
-use crate::id::{LeaderEpoch, Offset};
-use crate::log::Log;
-use crate::mutant;
-use crate::partition::PartitionId;
-use crate::wire::api::broker_heartbeat::{KlammStartRequest, KlammTieredStart};
+use klamm_config::remote::RemoteTopicId;
+use klamm_log::log::Log;
+use klamm_metadata::controller::Image;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::mutant;
+use klamm_protocol::wire::api::broker_heartbeat::{KlammStartRequest, KlammTieredStart};
 
 /// The most requests in one heartbeat, which may have 1,000 array entries in all.
 const REQUESTS_MAX: usize = 400;

@@ -1,7 +1,7 @@
 use super::ReplicaTable;
 use crate::broker::fixture::{Fixture, ME, TOPIC, partition, topic};
-use crate::id::PartitionIndex;
-use crate::partition::PartitionId;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::PartitionIndex;
 
 fn id(index: i32) -> PartitionId {
     PartitionId { topic: TOPIC, index: PartitionIndex(index) }

@@ -1,21 +1,21 @@
 //! What a log keeps when it is copied, by a follower or to another directory.
 
 use crate::broker::fixture::{Fixture, ME, PEER, T0, batch, catches, config_with_dirs, found_log, partition, recovered, reopened, topic};
-use crate::id::{DirId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
-use crate::log::aborted::{ENTRY_BYTES, index_path};
-use crate::log::epochs::Epochs;
-use crate::log::producers::Producers;
-use crate::log::segments::Segment;
-use crate::log::tests::numbered;
-use crate::log::{Log, Recovered};
-use crate::probe::Mutation;
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
-use crate::time::Timestamp;
-use crate::wire::batch::Batch;
-use crate::wire::record::into_transaction;
-use crate::wire::records::marker::Marker;
 use bytes::Bytes;
+use klamm_log::log::aborted::{ENTRY_BYTES, index_path};
+use klamm_log::log::epochs::Epochs;
+use klamm_log::log::producers::Producers;
+use klamm_log::log::segments::Segment;
+use klamm_log::log::{Log, Recovered};
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::{DirId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::probe::Mutation;
+use klamm_protocol::testing::numbered;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::into_transaction;
+use klamm_protocol::wire::records::marker::Marker;
 use std::collections::BTreeMap;
 
 const PRODUCER: ProducerId = ProducerId(7);

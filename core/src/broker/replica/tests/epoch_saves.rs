@@ -2,11 +2,11 @@
 
 use crate::broker::context::Phase;
 use crate::broker::fixture::{Fixture, ME, PEER, TOPIC, batch, catches, partition, topic};
-use crate::id::{Offset, PartitionIndex, Ticket};
-use crate::log::Log;
-use crate::partition::PartitionId;
-use crate::probe::Mutation;
-use crate::store::op::{StoreOp, Stored};
+use klamm_log::log::Log;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, PartitionIndex, Ticket};
+use klamm_protocol::probe::Mutation;
 
 fn id(index: i32) -> PartitionId {
     PartitionId { topic: TOPIC, index: PartitionIndex(index) }

@@ -2,13 +2,13 @@
 
 use crate::broker::fixture::{Fixture, ME, T0, batch, registration};
 use crate::broker::replica::Timer;
-use crate::id::{LeaderEpoch, Offset, Uuid};
-use crate::invariant::tests::panics;
-use crate::log::store_op::Ops;
-use crate::partition::Role;
-use crate::partition::leader::{Commit, Leader};
-use crate::store::Cleaned;
-use crate::time::Timestamp;
+use klamm_log::log::store_op::Ops;
+use klamm_log::partition::Role;
+use klamm_log::partition::leader::{Commit, Leader};
+use klamm_log::store::Cleaned;
+use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
+use klamm_protocol::testing::panics;
+use klamm_protocol::time::Timestamp;
 
 fn leader(f: &mut Fixture) -> &mut Leader {
     f.replicas.table.leader_mut(T0).unwrap()

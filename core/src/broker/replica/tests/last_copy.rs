@@ -4,19 +4,19 @@ use crate::broker::fixture::{
     BROKER_EPOCH, CONTROLLER, Fixture, ME, PEER, T0, batch, catches, config, config_with_dirs, corrupt_at, dir_id, found_log, partition,
     recovered, registration, reopened, topic, topic_config,
 };
-use crate::controller::{Record, directory};
-use crate::error::ErrorCode;
-use crate::id::{BrokerId, DirId, Offset, Uuid};
-use crate::log::Recovered;
-use crate::log::producers::SNAPSHOTS_LOST;
-use crate::log::repair::marker_path;
-use crate::probe::Mutation;
-use crate::protocol::Request;
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
-use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsResponse, DirectoryResult, PartitionResult, TopicResult};
-use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
-use crate::wire::records::metadata::RegisterBrokerRecord;
+use klamm_log::log::Recovered;
+use klamm_log::log::producers::SNAPSHOTS_LOST;
+use klamm_log::log::repair::marker_path;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::{Record, directory};
+use klamm_protocol::Request;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, DirId, Offset, Uuid};
+use klamm_protocol::probe::Mutation;
+use klamm_protocol::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsResponse, DirectoryResult, PartitionResult, TopicResult};
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
+use klamm_protocol::wire::records::metadata::RegisterBrokerRecord;
 
 fn is_reopen(op: &StoreOp) -> bool {
     matches!(op, StoreOp::Reopen { .. })

@@ -3,15 +3,15 @@
 use crate::broker::fixture::{Fixture, ME, PEER, T0, TOPIC, batch, partition, reopened, token};
 use crate::broker::health_reports::CurrentLeader;
 use crate::broker::replica::ReplicaEvent;
-use crate::controller::Record;
-use crate::error::ErrorCode;
-use crate::id::{LeaderEpoch, Offset};
-use crate::log::Recovered;
-use crate::log::tests::numbered;
-use crate::partition::leader::{Leader, ProduceWait};
-use crate::store::StoreFault;
-use crate::store::op::StoreOp;
-use crate::wire::records::metadata::PartitionChangeRecord;
+use klamm_log::log::Recovered;
+use klamm_log::partition::leader::{Leader, ProduceWait};
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::Record;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::testing::numbered;
+use klamm_protocol::wire::records::metadata::PartitionChangeRecord;
 use std::time::Duration;
 
 /// Leads `t-0`, and has proposed that `PEER` joins the ISR.

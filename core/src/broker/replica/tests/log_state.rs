@@ -7,17 +7,17 @@ use crate::broker::fixture::{
 use crate::broker::io::Halt;
 use crate::broker::replica::ReplicaEvent;
 use crate::broker::replica::log_state::LogState;
-use crate::error::ErrorCode;
-use crate::id::{DirId, Offset};
-use crate::invariant::tests::panics;
-use crate::log::Recovered;
-use crate::log::checkpoint::STARTS_FILE;
-use crate::log::segments::Segment;
-use crate::partition::Loss;
-use crate::protocol::Request;
-use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
-use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
+use klamm_log::log::Recovered;
+use klamm_log::log::checkpoint::STARTS_FILE;
+use klamm_log::log::segments::Segment;
+use klamm_log::partition::Loss;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::Request;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{DirId, Offset};
+use klamm_protocol::testing::panics;
+use klamm_protocol::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
 
 /// The state of `t-0`, after checking the invariants.
 fn state(f: &Fixture) -> LogState {

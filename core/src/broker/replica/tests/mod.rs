@@ -9,7 +9,7 @@ mod provision;
 mod replaced;
 
 use super::ReplicaManager;
-use crate::log::tail::Tails;
+use klamm_log::log::tail::Tails;
 
 impl ReplicaManager {
     pub(crate) fn tails_mut(&mut self) -> &mut Tails {

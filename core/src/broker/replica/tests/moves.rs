@@ -4,11 +4,11 @@ use crate::broker::RecoveredNode;
 use crate::broker::fixture::{Fixture, ME, T0, TOPIC, batch, config_with_dirs, partition, topic};
 use crate::broker::replica::log_state::LogState;
 use crate::broker::storage::StaleLog;
-use crate::id::{DirId, Offset};
-use crate::invariant::tests::panics;
-use crate::protocol::Request;
-use crate::store::StoreFault;
-use crate::store::op::StoreOp;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::Request;
+use klamm_protocol::id::{DirId, Offset};
+use klamm_protocol::testing::panics;
 
 /// The leader of `t-0`, which has one record, has begun to move it from directory 0 to directory 1.
 fn moving() -> Fixture {

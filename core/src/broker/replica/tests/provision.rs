@@ -1,11 +1,11 @@
 //! Creation and deletion of replicas.
 
 use crate::broker::fixture::{Fixture, ME, PEER, T0, T1, TOPIC, config, found_log, partition, recovered, topic};
-use crate::controller::Record;
-use crate::id::Offset;
-use crate::log::Recovered;
-use crate::store::op::{StoreOp, Stored};
-use crate::wire::records::metadata::RemoveTopicRecord;
+use klamm_log::log::Recovered;
+use klamm_log::store::op::{StoreOp, Stored};
+use klamm_metadata::controller::Record;
+use klamm_protocol::id::Offset;
+use klamm_protocol::wire::records::metadata::RemoveTopicRecord;
 
 #[test]
 fn a_topic_name_resolves_until_its_last_replica_is_reassigned() {

@@ -1,9 +1,9 @@
 //! When replaced segments are deleted.
 
 use crate::broker::fixture::{Fixture, ME, PEER, T0, config, found_log, partition, recovered, reopened, topic};
-use crate::id::{DirId, Offset};
-use crate::log::{Recovered, replaced};
-use crate::store::op::StoreOp;
+use klamm_log::log::{Recovered, replaced};
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::id::{DirId, Offset};
 
 /// The offset below which the next check deletes replaced segments.
 fn deleted_below(f: &mut Fixture) -> Option<Offset> {

@@ -3,11 +3,11 @@
 use super::super::{Clients, key, topic};
 use super::{Own, POLL_MAX, common, drive, polled};
 use crate::run::share::{DELIVERIES_MAX, GROUP, KEYS};
-use klamm::client::driver::Client;
-use klamm_core::client::producer::Token;
-use klamm_core::client::share::{Acknowledgement, Command, Config, Delivery, Event, ShareConsumer};
-use klamm_core::rng::{self, Rng};
-use klamm_jepsen::history::{Acknowledged, Action, Completion, Disposition, Key, Offset, Process};
+use klamm_checker::history::{Acknowledged, Action, Completion, Disposition, Key, Offset, Process};
+use klamm_client::producer::Token;
+use klamm_client::share::{Acknowledgement, Command, Config, Delivery, Event, ShareConsumer};
+use klamm_net::client::driver::Client;
+use klamm_protocol::rng::{self, Rng};
 use rand::RngExt as _;
 use std::collections::BTreeSet;
 use std::time::Duration;

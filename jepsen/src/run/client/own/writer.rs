@@ -1,9 +1,9 @@
 //! A client's producer, which is either idempotent or transactional.
 
-use klamm::client::driver::Client;
-use klamm::clock::Clock;
-use klamm_core::client::producer::transactional::{self, Event, TransactionalProducer};
-use klamm_core::client::producer::{self, NewRecord, Producer};
+use klamm_client::producer::transactional::{self, Event, TransactionalProducer};
+use klamm_client::producer::{self, NewRecord, Producer};
+use klamm_net::client::driver::Client;
+use klamm_sys::clock::Clock;
 
 pub(super) enum Writer {
     Idempotent(Box<Client<Producer>>),

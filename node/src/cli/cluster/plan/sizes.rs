@@ -1,8 +1,8 @@
 //! Evens out the brokers' bytes by swapping large replicas for small ones, which keeps their numbers and the spread over racks.
 
 use super::{Racks, in_rack};
-use klamm_core::collections::{SharedSort as _, SortedMap};
-use klamm_core::id::BrokerId;
+use klamm_protocol::collections::{SharedSort as _, SortedMap};
+use klamm_protocol::id::BrokerId;
 
 /// Brokers count as even within this many bytes, or within a tenth of the larger one's.
 const TOLERANCE_BYTES: u64 = 64 << 20;

@@ -2,7 +2,7 @@
 
 use super::fault::Fault;
 use super::timeline::{Event, State, Timeline};
-use crate::http::{Answer, Method, Request, Site, StatusCode};
+use crate::monitoring::http::{Answer, Method, Request, Site, StatusCode};
 use axum::Router;
 use axum::http::HeaderMap;
 use axum::http::header::{HOST, ORIGIN};

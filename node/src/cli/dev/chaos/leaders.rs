@@ -2,14 +2,16 @@
 
 use super::ports::Ports;
 use crate::cli::ask::accept;
-use crate::client::admin::{Admin, unexpected_response};
-use klamm_core::client::io::Address;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{BrokerId, PartitionIndex};
-use klamm_core::protocol::{Request, Response};
-use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
-use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
+use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{BrokerId, PartitionIndex};
+use klamm_protocol::wire::api::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
+use klamm_protocol::{Request, Response};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

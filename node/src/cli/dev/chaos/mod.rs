@@ -19,8 +19,8 @@ use crate::cli::output::outln;
 use clap::Args;
 use control::{Control, NoWebPages, QUEUED_MAX, Triggered, Until, Waiter};
 use fault::Fault;
-use klamm_core::controller::name::is_internal;
-use klamm_core::id::BrokerId;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::topic::name::is_internal;
 use leaders::Leaders;
 use proxy::{Proxy, Responses};
 use std::net::SocketAddr;
@@ -74,7 +74,7 @@ impl Chaos {
         }
         let (timeline, (queue, triggered)) = (Arc::new(Timeline::new()), mpsc::channel(QUEUED_MAX));
         let control = Arc::new(Control { seed, brokers, timeline: Arc::clone(&timeline), queue });
-        tokio::spawn(crate::http::serve(bind(ports.control()).await?, Arc::new(NoWebPages(control))));
+        tokio::spawn(crate::monitoring::http::serve(bind(ports.control()).await?, Arc::new(NoWebPages(control))));
         Ok(Self { ports, brokers, seed, proxies, timeline, triggered })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! With faults, clients reach each broker through a proxy. Brokers reach each other directly, on a listener of their own.
 
-use klamm_core::client::io::Address;
+use klamm_protocol::address::Address;
 use std::net::{Ipv4Addr, SocketAddr};
 
 const BEHIND_PROXY_ABOVE: u16 = 50;

@@ -1,7 +1,7 @@
 //! The fault schedule: a pure function of the seed and the number of brokers.
 
 use super::fault::{Fault, STALL_MS_DEFAULT};
-use klamm_core::rng::{self, Rng};
+use klamm_protocol::rng::{self, Rng};
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use super::{Sink, layout};
 use gotmpl::parse::{CommandNode, Expr, ListNode, Node, PipeNode, Pos};
 use gotmpl::{Template, TemplateError, Value};
 use jiff::Timestamp;
-use klamm_core::lag::Status;
+use klamm_client::lag::Status;
 use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,9 +4,11 @@ use super::{entries, succeeded};
 use crate::client::{Client, Failure, Outcome, To};
 use crate::model::admin::acls::*;
 use crate::model::admin::configs::DEFAULT_SOURCE;
-use klamm_core::error::ErrorCode;
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
-use klamm_core::wire::api::{create_acls::*, delete_acls::*, describe_acls::*};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::create_acls::*;
+use klamm_protocol::wire::api::delete_acls::*;
+use klamm_protocol::wire::api::describe_acls::*;
+use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use std::collections::BTreeSet;
 
 fn for_everyone(permission_type: i8, operation: Operation, resource: Resource, resource_name: String) -> AclCreation {

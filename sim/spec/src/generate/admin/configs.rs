@@ -5,8 +5,10 @@ use crate::client::{Client, Outcome, To};
 use crate::model::Model;
 use crate::model::admin::configs::*;
 use crate::model::rule::{Call, Rule};
-use klamm_core::wire::api::alter_configs::{self as legacy, AlterConfigsRequest};
-use klamm_core::wire::api::{describe_configs::*, incremental_alter_configs::*, list_config_resources::*};
+use klamm_protocol::wire::api::alter_configs::{self as legacy, AlterConfigsRequest};
+use klamm_protocol::wire::api::describe_configs::*;
+use klamm_protocol::wire::api::incremental_alter_configs::*;
+use klamm_protocol::wire::api::list_config_resources::*;
 use std::collections::BTreeMap;
 
 const DAY_MS: i64 = 86_400_000;

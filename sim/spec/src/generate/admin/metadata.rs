@@ -4,9 +4,12 @@ use super::configs::missing_safeguards;
 use super::topics::current_or_old_id;
 use super::{entries, learn_placement, or_invalid};
 use crate::client::{Client, Outcome, To};
-use klamm_core::id::{PartitionIndex, Uuid};
-use klamm_core::protocol::ApiKey;
-use klamm_core::wire::api::{api_versions::*, describe_cluster::*, describe_topic_partitions::*, metadata::*};
+use klamm_protocol::ApiKey;
+use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::wire::api::api_versions::*;
+use klamm_protocol::wire::api::describe_cluster::*;
+use klamm_protocol::wire::api::describe_topic_partitions::*;
+use klamm_protocol::wire::api::metadata::*;
 
 pub(super) async fn api_versions(client: &mut Client<'_>) -> Outcome {
     let text = || client.draw.mostly("klamm-spec", &["", "1", "1.0", "-a", "a.", "a b", "a_b", "é"]).to_owned();

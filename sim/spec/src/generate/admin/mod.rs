@@ -16,8 +16,8 @@ use super::{Action, actions};
 use crate::client::{Client, Failure, Outcome, To};
 use crate::model::Model;
 use crate::model::admin::acls::CLUSTER_OPERATIONS;
-use klamm_core::error::ErrorCode;
-use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
 
 pub(super) const ACTIONS: &[Action] = actions![
     1 ApiVersions metadata::api_versions,

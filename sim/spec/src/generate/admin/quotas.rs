@@ -2,9 +2,9 @@
 
 use super::{entries, succeeded};
 use crate::client::{Client, Outcome, To};
-use klamm_core::wire::api::alter_client_quotas::*;
-use klamm_core::wire::api::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
-use klamm_core::wire::value::Float64;
+use klamm_protocol::wire::api::alter_client_quotas::*;
+use klamm_protocol::wire::api::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
+use klamm_protocol::wire::value::Float64;
 
 const KEYS: [&str; 4] = ["producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"];
 

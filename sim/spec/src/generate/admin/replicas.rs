@@ -3,10 +3,13 @@
 use super::{TIMEOUT_MS, entries, learn_placement};
 use crate::client::{Client, Outcome, To};
 use crate::model::TopicPartition;
-use klamm_core::id::BrokerId;
-use klamm_core::protocol::ApiKey;
-use klamm_core::wire::api::{alter_partition_reassignments::*, elect_leaders::*, list_partition_reassignments::*};
-use klamm_core::wire::api::{alter_replica_log_dirs::*, describe_log_dirs::*};
+use klamm_protocol::ApiKey;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::wire::api::alter_partition_reassignments::*;
+use klamm_protocol::wire::api::alter_replica_log_dirs::*;
+use klamm_protocol::wire::api::describe_log_dirs::*;
+use klamm_protocol::wire::api::elect_leaders::*;
+use klamm_protocol::wire::api::list_partition_reassignments::*;
 
 /// Draws `factor` different brokers, or sometimes an invalid list.
 pub(super) fn assignment(client: &Client<'_>, factor: usize) -> Vec<BrokerId> {

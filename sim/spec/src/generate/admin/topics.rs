@@ -4,10 +4,12 @@ use super::replicas::assignment;
 use super::{TIMEOUT_MS, configs, entries, learn_placement, or_invalid, succeeded};
 use crate::client::{Client, Outcome, To};
 use crate::generate::TOPICS;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{PartitionIndex, Uuid};
-use klamm_core::wire::api::metadata::MetadataRequest;
-use klamm_core::wire::api::{create_partitions::*, create_topics::*, delete_topics::*};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::wire::api::create_partitions::*;
+use klamm_protocol::wire::api::create_topics::*;
+use klamm_protocol::wire::api::delete_topics::*;
+use klamm_protocol::wire::api::metadata::MetadataRequest;
 
 const PARTITIONS_MAX: i32 = 5;
 

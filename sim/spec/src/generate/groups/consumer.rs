@@ -4,9 +4,9 @@ use super::{Identity, REBALANCE_TIMEOUT_MS, catch_up, identity, instance, or_emp
 use crate::client::{Client, Outcome, To};
 use crate::model::groups::consumer::{ConsumerGroup, JOIN, LEAVE, Partitions, STATIC_LEAVE};
 use crate::model::groups::consumer_rules::{INVALID_REGEX, partition_list};
-use klamm_core::protocol::ApiKey;
-use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
-use klamm_core::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use klamm_protocol::ApiKey;
+use klamm_protocol::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
+use klamm_protocol::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 
 /// Sends a few heartbeats to one group, and describes it after each.
 pub(super) async fn heartbeats(client: &mut Client<'_>) -> Outcome {

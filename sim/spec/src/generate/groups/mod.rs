@@ -11,14 +11,14 @@ use crate::model::Model;
 
 use crate::model::apis::rule;
 use crate::model::rule::{Call, Rule};
-use klamm_core::protocol::{ApiKey, Request};
-use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
-use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
-use klamm_core::wire::api::describe_groups::DescribeGroupsRequest;
-use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_core::wire::api::leave_group::{LeaveGroupRequest, MemberIdentity};
-use klamm_core::wire::api::list_groups::ListGroupsRequest;
-use klamm_core::wire::api::offset_fetch::OffsetFetchRequest;
+use klamm_protocol::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
+use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
+use klamm_protocol::wire::api::describe_groups::DescribeGroupsRequest;
+use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::wire::api::leave_group::{LeaveGroupRequest, MemberIdentity};
+use klamm_protocol::wire::api::list_groups::ListGroupsRequest;
+use klamm_protocol::wire::api::offset_fetch::OffsetFetchRequest;
+use klamm_protocol::{ApiKey, Request};
 use std::time::Duration;
 
 pub(super) const ACTIONS: &[Action] = actions![

@@ -3,9 +3,12 @@
 use super::{Identity, identity, or_empty, several, submit};
 use crate::client::{Client, Outcome};
 use crate::generate::transactions::prepare_offset_commit;
-use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
-use klamm_core::protocol::ApiKey;
-use klamm_core::wire::api::{offset_commit::*, offset_delete::*, offset_fetch::*, txn_offset_commit::*};
+use klamm_protocol::ApiKey;
+use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex};
+use klamm_protocol::wire::api::offset_commit::*;
+use klamm_protocol::wire::api::offset_delete::*;
+use klamm_protocol::wire::api::offset_fetch::*;
+use klamm_protocol::wire::api::txn_offset_commit::*;
 use std::collections::BTreeMap;
 
 pub(super) async fn commit(client: &mut Client<'_>) -> Outcome {

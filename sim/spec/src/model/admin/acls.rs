@@ -6,8 +6,10 @@
 use super::{Checked, code, nth};
 use crate::model::Model;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
-use klamm_core::error::ErrorCode;
-use klamm_core::wire::api::{create_acls::*, delete_acls::*, describe_acls::*};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::create_acls::*;
+use klamm_protocol::wire::api::delete_acls::*;
+use klamm_protocol::wire::api::describe_acls::*;
 
 /// In a filter: any resource type, pattern type, operation or permission.
 pub(crate) const ANY: i8 = 1;

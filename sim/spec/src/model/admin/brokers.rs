@@ -3,11 +3,12 @@
 use super::acls::CLUSTER_OPERATIONS;
 use crate::model::Model;
 use crate::model::rule::{Call, Rule, Verdict, entry, message, one_of, order_like};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::BrokerId;
-use klamm_core::protocol::ApiKey;
-use klamm_core::wire::api::metadata::MetadataResponseBroker;
-use klamm_core::wire::api::{api_versions::*, describe_cluster::*};
+use klamm_protocol::ApiKey;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::wire::api::api_versions::*;
+use klamm_protocol::wire::api::describe_cluster::*;
+use klamm_protocol::wire::api::metadata::MetadataResponseBroker;
 
 /// The brokers of a response that lists `shown`. One may be missing only after a fault.
 pub(super) fn listed(model: &Model, call: &Call, shown: &[BrokerId]) -> Vec<MetadataResponseBroker> {

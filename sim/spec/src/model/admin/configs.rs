@@ -6,9 +6,11 @@ use crate::model::Model;
 use crate::model::cluster::MIN_ISR;
 use crate::model::differences::Difference;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
-use klamm_core::error::ErrorCode;
-use klamm_core::wire::api::alter_configs::{self as legacy, AlterConfigsRequest, AlterConfigsResponse};
-use klamm_core::wire::api::{describe_configs::*, incremental_alter_configs::*, list_config_resources::*};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::alter_configs::{self as legacy, AlterConfigsRequest, AlterConfigsResponse};
+use klamm_protocol::wire::api::describe_configs::*;
+use klamm_protocol::wire::api::incremental_alter_configs::*;
+use klamm_protocol::wire::api::list_config_resources::*;
 
 pub(crate) const TOPIC: i8 = 2;
 pub(crate) const BROKER: i8 = 4;

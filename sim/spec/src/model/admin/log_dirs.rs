@@ -4,9 +4,10 @@ use super::{Checked, code};
 use crate::model::differences::Difference;
 use crate::model::rule::{Call, Rejection, Rule, Verdict, check, entry, order_like, require};
 use crate::model::{Model, Partition, TopicPartition};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, PartitionIndex};
-use klamm_core::wire::api::{alter_replica_log_dirs::*, describe_log_dirs::*};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, PartitionIndex};
+use klamm_protocol::wire::api::alter_replica_log_dirs::*;
+use klamm_protocol::wire::api::describe_log_dirs::*;
 
 impl Rule for DescribeLogDirsRequest {
     fn expect(&self, model: &mut Model, call: &Call, actual: &DescribeLogDirsResponse) -> Verdict<DescribeLogDirsResponse> {

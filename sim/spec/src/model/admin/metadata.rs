@@ -5,9 +5,10 @@ use super::placement::{observe, subset};
 use super::{Checked, Operation, Resource, brokers, check_topic_name, code, topics};
 use crate::model::Model;
 use crate::model::rule::{Call, Rule, Verdict, entry, order_like, require};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, PartitionIndex, Uuid};
-use klamm_core::wire::api::{describe_topic_partitions::*, metadata::*};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
+use klamm_protocol::wire::api::describe_topic_partitions::*;
+use klamm_protocol::wire::api::metadata::*;
 use std::collections::BTreeSet;
 
 fn may_describe(model: &Model, name: &str) -> bool {

@@ -19,8 +19,8 @@ pub(crate) use acls::{Operation, Resource};
 
 use super::TopicPartition;
 use super::rule::check;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, Uuid};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default)]

@@ -3,10 +3,12 @@
 use super::{Checked, code, distinct, nth};
 use crate::model::rule::{Call, Rejection, Rule, Verdict, check, message, one_of, order_like, require};
 use crate::model::{Model, TopicPartition};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, LeaderEpoch, PartitionIndex};
-use klamm_core::wire::api::metadata::MetadataResponsePartition;
-use klamm_core::wire::api::{alter_partition_reassignments::*, elect_leaders::*, list_partition_reassignments::*};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex};
+use klamm_protocol::wire::api::alter_partition_reassignments::*;
+use klamm_protocol::wire::api::elect_leaders::*;
+use klamm_protocol::wire::api::list_partition_reassignments::*;
+use klamm_protocol::wire::api::metadata::MetadataResponsePartition;
 
 const NO_LEADER: BrokerId = BrokerId(-1);
 const PREFERRED: i8 = 0;

@@ -3,10 +3,10 @@
 use super::{Checked, code, distinct};
 use crate::model::Model;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
-use klamm_core::error::ErrorCode;
-use klamm_core::wire::api::alter_client_quotas::*;
-use klamm_core::wire::api::describe_client_quotas::{self as describe, ComponentData, DescribeClientQuotasRequest, ValueData};
-use klamm_core::wire::value::Float64;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::alter_client_quotas::*;
+use klamm_protocol::wire::api::describe_client_quotas::{self as describe, ComponentData, DescribeClientQuotasRequest, ValueData};
+use klamm_protocol::wire::value::Float64;
 use std::collections::BTreeMap;
 
 /// The name for each entity type, or `None` for the default.

@@ -6,11 +6,16 @@ use crate::checker::Checker;
 use crate::model::Model;
 use crate::model::cluster::Cluster;
 use crate::model::rule::{Call, Rule};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, LeaderEpoch, Uuid};
-use klamm_core::wire::api::{alter_client_quotas::*, create_acls::*, create_topics::*, delete_topics::*, metadata::*};
-use klamm_core::wire::api::{describe_client_quotas as describe_quotas, incremental_alter_configs::*};
-use klamm_core::wire::value::Float64;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Uuid};
+use klamm_protocol::wire::api::alter_client_quotas::*;
+use klamm_protocol::wire::api::create_acls::*;
+use klamm_protocol::wire::api::create_topics::*;
+use klamm_protocol::wire::api::delete_topics::*;
+use klamm_protocol::wire::api::describe_client_quotas as describe_quotas;
+use klamm_protocol::wire::api::incremental_alter_configs::*;
+use klamm_protocol::wire::api::metadata::*;
+use klamm_protocol::wire::value::Float64;
 
 const NAME: &str = "x-t";
 

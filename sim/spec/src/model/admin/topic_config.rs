@@ -4,7 +4,7 @@ use super::{Checked, distinct};
 use crate::model::Model;
 use crate::model::cluster::MIN_ISR;
 use crate::model::rule::check;
-use klamm_core::error::ErrorCode;
+use klamm_protocol::error::ErrorCode;
 use std::collections::BTreeMap;
 
 /// The configs that are set on a topic itself.

@@ -6,9 +6,11 @@ use super::topic_config::{Overrides, add_default_min_isr, validate};
 use super::{Checked, Operation, Resource, check_topic_name, code, distinct};
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like, require};
 use crate::model::{Model, Partition, Topic};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{PartitionIndex, Uuid};
-use klamm_core::wire::api::{create_partitions::*, create_topics::*, delete_topics::*};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::wire::api::create_partitions::*;
+use klamm_protocol::wire::api::create_topics::*;
+use klamm_protocol::wire::api::delete_topics::*;
 
 impl Rule for CreateTopicsRequest {
     fn expect(&self, model: &mut Model, call: &Call, actual: &CreateTopicsResponse) -> Verdict<CreateTopicsResponse> {

@@ -6,11 +6,11 @@
 use super::most_voted;
 use crate::model::rule::{check, one_of};
 use bytes::Bytes;
-use klamm_core::error::ErrorCode;
-use klamm_core::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-use klamm_core::wire::api::leave_group::MemberIdentity;
-use klamm_core::wire::api::sync_group::SyncGroupRequest;
-use klamm_core::wire::records::consumer::ConsumerProtocolSubscription;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use klamm_protocol::wire::api::leave_group::MemberIdentity;
+use klamm_protocol::wire::api::sync_group::SyncGroupRequest;
+use klamm_protocol::wire::records::consumer::ConsumerProtocolSubscription;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The protocol type whose metadata the coordinator understands.

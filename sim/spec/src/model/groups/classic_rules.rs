@@ -6,12 +6,12 @@ use crate::model::Model;
 use crate::model::admin::Operation;
 use crate::model::differences::{Difference, KafkaDefect};
 use crate::model::rule::{Call, Rejection, Rule, Verdict, check, entry, message, one_of, order_like};
-use klamm_core::error::ErrorCode;
-use klamm_core::wire::api::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember};
-use klamm_core::wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
-use klamm_core::wire::api::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
-use klamm_core::wire::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse};
-use klamm_core::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember};
+use klamm_protocol::wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
+use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
+use klamm_protocol::wire::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse};
+use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use std::ops::RangeInclusive;
 
 impl Model {

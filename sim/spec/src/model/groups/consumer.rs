@@ -4,10 +4,10 @@ use super::code;
 use crate::model::Model;
 use crate::model::differences::Difference;
 use crate::model::rule::{Verdict, check, require};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{PartitionIndex, Uuid};
-use klamm_core::time::Instant;
-use klamm_core::wire::api::leave_group::MemberIdentity;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::leave_group::MemberIdentity;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The member epochs with which a heartbeat joins, leaves, or leaves a static member's partitions for its return.

@@ -10,12 +10,12 @@ use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::Difference;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, one_of, order_like, require};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::Uuid;
-use klamm_core::wire::api::consumer_group_describe::{
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::wire::api::consumer_group_describe::{
     self as describe, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup,
 };
-use klamm_core::wire::api::consumer_group_heartbeat::{
+use klamm_protocol::wire::api::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 use std::time::Duration;

@@ -5,11 +5,11 @@ use super::code;
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::BrokerId;
-use klamm_core::wire::api::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
-use klamm_core::wire::api::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
-use klamm_core::wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::wire::api::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
+use klamm_protocol::wire::api::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
+use klamm_protocol::wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 use std::collections::BTreeSet;
 
 impl Rule for FindCoordinatorRequest {

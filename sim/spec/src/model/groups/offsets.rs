@@ -6,9 +6,12 @@ use crate::model::admin::{Operation, Resource};
 use crate::model::differences::Difference;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, order_like};
 use crate::model::{Model, TopicPartition};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Uuid};
-use klamm_core::wire::api::{offset_commit::*, offset_delete::*, offset_fetch::*, txn_offset_commit::*};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Uuid};
+use klamm_protocol::wire::api::offset_commit::*;
+use klamm_protocol::wire::api::offset_delete::*;
+use klamm_protocol::wire::api::offset_fetch::*;
+use klamm_protocol::wire::api::txn_offset_commit::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A group's commits in the order of their writing. A partition's offset is its last commit outside an open transaction.

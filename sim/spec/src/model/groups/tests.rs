@@ -5,10 +5,16 @@ use crate::model::apis::rule;
 use crate::model::cluster::Cluster;
 use crate::model::rule::{Call, Rule};
 use crate::model::{Model, Partition, Topic};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
-use klamm_core::wire::api::{consumer_group_describe as describe, consumer_group_heartbeat::*};
-use klamm_core::wire::api::{delete_groups::*, heartbeat::*, join_group::*, offset_commit::*, offset_fetch::*, sync_group::*};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_protocol::wire::api::consumer_group_describe as describe;
+use klamm_protocol::wire::api::consumer_group_heartbeat::*;
+use klamm_protocol::wire::api::delete_groups::*;
+use klamm_protocol::wire::api::heartbeat::*;
+use klamm_protocol::wire::api::join_group::*;
+use klamm_protocol::wire::api::offset_commit::*;
+use klamm_protocol::wire::api::offset_fetch::*;
+use klamm_protocol::wire::api::sync_group::*;
 
 const TOPIC_ID: Uuid = Uuid([1; 16]);
 

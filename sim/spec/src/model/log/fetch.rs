@@ -6,10 +6,10 @@ use crate::model::Model;
 use crate::model::admin::Operation;
 use crate::model::differences::{Difference, KafkaDefect};
 use crate::model::rule::{Call, Rejection, Rule, Verdict, check, order_like, require};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
-use klamm_core::wire::Records;
-use klamm_core::wire::api::fetch::{
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
+use klamm_protocol::wire::Records;
+use klamm_protocol::wire::api::fetch::{
     EpochEndOffset, FetchPartition, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
 };
 use std::collections::BTreeMap;

@@ -5,16 +5,16 @@ use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::KafkaDefect;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, order_like};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{LeaderEpoch, Offset};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::delete_records::{
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::delete_records::{
     DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
-use klamm_core::wire::api::list_offsets::{
+use klamm_protocol::wire::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic, ListOffsetsTopicResponse,
 };
-use klamm_core::wire::api::offset_for_leader_epoch::{
+use klamm_protocol::wire::api::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
 

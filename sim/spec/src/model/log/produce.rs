@@ -7,15 +7,15 @@ use crate::model::differences::{Difference, KafkaDefect};
 use crate::model::rule::{CLOCK_SKEW_MS, Call, Rule, Verdict, broker_time, check, entry, message, one_of, order_like};
 use crate::model::transactions::Enlistment;
 use bytes::Bytes;
-use klamm_core::error::ErrorCode;
-use klamm_core::id::Offset;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::produce::{
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
     ProduceResponse, TopicProduceData, TopicProduceResponse,
 };
-use klamm_core::wire::batch::{Batch, BatchHeader, Compression, HEADER_BYTES};
-use klamm_core::wire::compress::decompress;
+use klamm_protocol::wire::batch::{Batch, BatchHeader, Compression, HEADER_BYTES};
+use klamm_protocol::wire::compress::decompress;
 
 /// The values of `compression.type`, in the order of the codecs' numbers.
 const CODECS: [&str; 5] = ["uncompressed", "gzip", "snappy", "lz4", "zstd"];
@@ -212,7 +212,7 @@ impl Append<'_> {
         let max_bytes = self.model.topic_limit(self.topic, "max.message.bytes") as usize;
         check(header.base_offset == Offset::ZERO, ErrorCode::INVALID_RECORD)?;
         check(bytes.len() <= max_bytes, ErrorCode::MESSAGE_TOO_LARGE)?;
-        check(klamm_core::wire::batch::build(*header, &bytes[HEADER_BYTES..]).header().crc == header.crc, ErrorCode::CORRUPT_MESSAGE)?;
+        check(klamm_protocol::wire::batch::build(*header, &bytes[HEADER_BYTES..]).header().crc == header.crc, ErrorCode::CORRUPT_MESSAGE)?;
         check(header.records > 0 && header.last_offset_delta == header.records - 1 && !header.is_control(), ErrorCode::INVALID_RECORD)?;
         check(!header.is_idempotent() || header.base_sequence.0 >= 0, ErrorCode::INVALID_RECORD)?;
         let mut entry = Batch::first(bytes).ok().as_ref().and_then(Entry::decode).ok_or(ErrorCode::INVALID_RECORD)?;

@@ -5,12 +5,12 @@ use crate::model::admin::Operation;
 use crate::model::differences::Difference;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, one_of, order_like};
 use crate::model::{Model, Partition};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{Offset, ProducerEpoch, ProducerId, Sequence};
-use klamm_core::wire::api::describe_producers::{
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{Offset, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::wire::api::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse,
 };
-use klamm_core::wire::batch::BatchHeader;
+use klamm_protocol::wire::batch::BatchHeader;
 use std::collections::BTreeSet;
 
 /// How many of a producer's latest batches are recognized as duplicates.

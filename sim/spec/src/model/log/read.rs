@@ -3,11 +3,11 @@
 use super::{Entry, Log};
 use crate::model::rule::{Rejection, Verdict, broker_time, order_like, require};
 use bytes::Bytes;
-use klamm_core::id::Offset;
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::fetch::AbortedTransaction;
-use klamm_core::wire::batch::{Batch, BatchHeader};
-use klamm_core::wire::records::marker::Marker;
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::fetch::AbortedTransaction;
+use klamm_protocol::wire::batch::{Batch, BatchHeader};
+use klamm_protocol::wire::records::marker::Marker;
 use std::ops::Range;
 use std::rc::Rc;
 

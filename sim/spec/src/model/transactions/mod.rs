@@ -9,12 +9,12 @@ use super::cluster::OFFSETS_TOPIC;
 use super::differences::{Difference, KafkaDefect};
 use super::rule::{Call, Rejection, Verdict, check};
 use super::{Model, TopicPartition};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{ProducerEpoch, ProducerId};
-use klamm_core::time::Timestamp;
-use klamm_core::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use klamm_core::wire::api::txn_offset_commit::TxnOffsetCommitRequest;
-use klamm_core::wire::records::marker::Marker;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{ProducerEpoch, ProducerId};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use klamm_protocol::wire::api::txn_offset_commit::TxnOffsetCommitRequest;
+use klamm_protocol::wire::records::marker::Marker;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) type Producer = (ProducerId, ProducerEpoch);

@@ -6,17 +6,17 @@ use crate::model::admin::{Operation, Resource};
 use crate::model::cluster::OFFSETS_TOPIC;
 use crate::model::differences::Difference;
 use crate::model::rule::{Call, Rejection, Rule, Verdict, broker_time, check, entry, order_like, require};
-use klamm_core::error::ErrorCode;
-use klamm_core::wire::api::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-use klamm_core::wire::api::add_partitions_to_txn::{
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::wire::api::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+use klamm_protocol::wire::api::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnTopicResult,
 };
-use klamm_core::wire::api::describe_transactions::{
+use klamm_protocol::wire::api::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
 };
-use klamm_core::wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
-use klamm_core::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use klamm_core::wire::api::list_transactions::{self, ListTransactionsRequest, ListTransactionsResponse};
+use klamm_protocol::wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
+use klamm_protocol::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use klamm_protocol::wire::api::list_transactions::{self, ListTransactionsRequest, ListTransactionsResponse};
 
 const STATES: [&str; 8] =
     ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"];

@@ -1,14 +1,14 @@
 //! The active controller fences and unfences a broker exactly when its heartbeats, their absence or a refused connection require it (KIP-631).
 
 use super::{Since, Step};
-use klamm_core::collections::SortedMap;
-use klamm_core::controller::Record;
-use klamm_core::id::BrokerId;
-use klamm_core::invariant::Verdict;
-use klamm_core::protocol::Request;
-use klamm_core::time::Instant;
-use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
-use klamm_core::wire::records::metadata::BrokerRegistrationChangeRecord;
+use klamm_metadata::controller::Record;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::Request;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
+use klamm_protocol::wire::records::metadata::BrokerRegistrationChangeRecord;
 use std::time::Duration;
 
 /// A broker that has refused connections more than once may stay fenced for this long.

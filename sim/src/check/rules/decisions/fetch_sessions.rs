@@ -2,11 +2,11 @@
 
 use super::Step;
 use klamm_core::broker::View;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::ConnId;
-use klamm_core::partition::PartitionId;
-use klamm_core::protocol::Request;
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, ReplicaState};
+use klamm_protocol::Request;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::ConnId;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, ReplicaState};
 
 type Positions = SortedMap<PartitionId, FetchPartition>;
 

@@ -3,15 +3,16 @@
 use super::fetch_sessions::FetchSessions;
 use super::{Since, Step};
 use crate::check::is_at_hand;
-use klamm_core::collections::SortedMap;
-use klamm_core::controller::directory;
-use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::isr::Isr;
-use klamm_core::partition::leader::Leader;
-use klamm_core::partition::{Partition, PartitionId};
-use klamm_core::time::Instant;
-use klamm_core::wire::api::fetch::{FetchPartition, ReplicaState};
+use klamm_log::partition::Partition;
+use klamm_log::partition::isr::Isr;
+use klamm_log::partition::leader::Leader;
+use klamm_metadata::controller::directory;
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::fetch::{FetchPartition, ReplicaState};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]

@@ -3,13 +3,13 @@
 
 use super::Step;
 use klamm_core::broker::HEALTH_TOPIC;
-use klamm_core::collections::SortedMap;
-use klamm_core::controller::image::Resource;
-use klamm_core::controller::{DirCondition, Record};
-use klamm_core::id::BrokerId;
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::PartitionId;
-use klamm_core::protocol::Request;
+use klamm_metadata::controller::image::Resource;
+use klamm_metadata::controller::{DirCondition, Record};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::Request;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::id::PartitionId;
 
 const MIN_ISR: &str = "min.insync.replicas";
 

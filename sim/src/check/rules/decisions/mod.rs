@@ -13,15 +13,15 @@ use crate::check::ELECTION_FILE;
 use crate::plan::bounds::Bounds;
 use klamm_core::broker::io::Unreachable;
 use klamm_core::broker::{Effect, Input, View};
-use klamm_core::collections::SortedMap;
-use klamm_core::controller::record::{Entry, Record, read_entries};
-use klamm_core::error::ErrorCode;
-use klamm_core::id::{BrokerId, CallId, ConnId, CorrelationId, LeaderEpoch, Offset};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::Partition;
-use klamm_core::protocol::{ApiKey, Request, Response};
-use klamm_core::store::op::StoreOp;
-use klamm_core::time::Instant;
+use klamm_log::partition::Partition;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::controller::record::{Entry, Record, read_entries};
+use klamm_metadata::invariant::Verdict;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, CallId, ConnId, CorrelationId, LeaderEpoch, Offset};
+use klamm_protocol::time::Instant;
+use klamm_protocol::{ApiKey, Request, Response};
 use std::collections::VecDeque;
 
 /// What a node has received and written at one instant.

@@ -3,13 +3,13 @@
 
 use super::{Since, Step};
 use klamm_core::broker::View;
-use klamm_core::collections::SortedMap;
-use klamm_core::id::{BrokerId, LeaderEpoch};
-use klamm_core::invariant::Verdict;
-use klamm_core::partition::{METADATA_TOPIC, Partition};
-use klamm_core::protocol::Request;
-use klamm_core::quorum::{Replica, Voters};
-use klamm_core::time::Instant;
+use klamm_log::partition::{METADATA_TOPIC, Partition};
+use klamm_metadata::invariant::Verdict;
+use klamm_metadata::quorum::{Replica, Voters};
+use klamm_protocol::Request;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{BrokerId, LeaderEpoch};
+use klamm_protocol::time::Instant;
 
 #[derive(Debug, Default)]
 pub(super) struct Resignation {

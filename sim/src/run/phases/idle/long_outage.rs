@@ -7,8 +7,8 @@ use crate::run::phases::{SNAPSHOTS_LIMIT, UP_LIMIT};
 use crate::workload::clients::SCENARIOS;
 use crate::workload::stream::Stream;
 use crate::world::actor::ClientId;
-use klamm_core::config::Durability;
-use klamm_core::rng::{self, Rng};
+use klamm_config::Durability;
+use klamm_protocol::rng::{self, Rng};
 use rand::seq::SliceRandom as _;
 use std::time::Duration;
 

@@ -22,9 +22,9 @@ use crate::workload::scenarios::{self, Scenario, Start};
 use crate::workload::{Book, canary};
 use crate::world::actor::{Actor, ClientId};
 use crate::world::health::Outage;
-use klamm_core::config::Durability;
-use klamm_core::id::PartitionIndex;
-use klamm_core::rng::{self, Rng};
+use klamm_config::Durability;
+use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::rng::{self, Rng};
 use rand::seq::IndexedRandom as _;
 
 /// Retired segments are closed after three checks of a second each.

@@ -6,9 +6,9 @@ use crate::plan::SECOND;
 use crate::plan::current::Plan;
 use crate::random::Random as _;
 use crate::workload::scenarios;
-use klamm_core::config::Durability;
-use klamm_core::id::BrokerId;
-use klamm_core::rng::{self, Rng};
+use klamm_config::Durability;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::rng::{self, Rng};
 
 /// A cluster that has been complete for this long has recovered. A new controller may fence brokers until the shorter sessions have passed.
 const STABLE_FOR: u64 = 4 * SECOND;

@@ -7,12 +7,12 @@ use crate::random::Random as _;
 use crate::workload::canary;
 use crate::world::disk::{Disk, Stall};
 use crate::world::health::{DiskFault, Outage};
+use klamm_config::Durability;
 use klamm_core::broker::View;
-use klamm_core::config::Durability;
-use klamm_core::controller::Image;
-use klamm_core::id::DirId;
-use klamm_core::partition::PartitionId;
-use klamm_core::rng;
+use klamm_metadata::controller::Image;
+use klamm_protocol::id::DirId;
+use klamm_protocol::id::PartitionId;
+use klamm_protocol::rng;
 use std::time::Duration;
 
 /// A slow disk works for one `POLL` in this many.

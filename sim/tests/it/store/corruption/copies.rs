@@ -1,7 +1,7 @@
 //! A restart keeps the old segments, and a repair takes lost batches from them or from another replica.
 
 use super::*;
-use klamm_core::log::replaced;
+use klamm_log::log::replaced;
 
 const WHOLE: [i64; 7] = [0, 10, 20, 30, 40, 50, 60];
 

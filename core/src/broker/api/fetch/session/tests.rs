@@ -1,9 +1,9 @@
 use super::*;
-use crate::id::{BrokerId, ConnId};
-use crate::rng;
-use crate::wire::api::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
-use crate::wire::{Chunk, Records};
 use bytes::Bytes;
+use klamm_protocol::id::{BrokerId, ConnId};
+use klamm_protocol::rng;
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
+use klamm_protocol::wire::{Chunk, Records};
 
 const TOKEN: Token = Token { conn: ConnId(1), seq: 0 };
 const TOPIC: Uuid = Uuid([1; 16]);

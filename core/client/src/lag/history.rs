@@ -1,0 +1,102 @@
+//! The lag history of each group, for charts.
+//!
+//! It holds at most [`POINTS_MAX`] points per group, in time order. Older points are further apart: the resolution is about a twentieth of
+//! a point's age.
+
+use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::time::Timestamp;
+use std::collections::BTreeMap;
+
+/// Points remembered of one group: some 4 KiB.
+const POINTS_MAX: usize = 240;
+
+/// So many messages a group was behind at that time.
+pub type Point = (Timestamp, u64);
+
+/// All groups over time.
+#[derive(Clone, Debug, Default)]
+pub(super) struct History(BTreeMap<String, Vec<Point>>);
+
+impl History {
+    pub(super) fn add(&mut self, now: Timestamp, group: &str, lag: u64) {
+        if !self.0.contains_key(group) {
+            self.0.insert(group.to_owned(), Vec::new());
+        }
+        let points = self.0.get_mut(group).expect("put there if it was not");
+        // A clock that went back: what it said before was wrong.
+        points.retain(|(at, _)| *at < now);
+        points.push((now, lag));
+        if points.len() > POINTS_MAX {
+            leave_one_out(points);
+        }
+    }
+
+    /// Forgets what ended before `before`, unless it `is_there`.
+    pub(super) fn forget(&mut self, before: Timestamp, is_there: impl Fn(&str) -> bool) {
+        self.0.retain(|group, points| is_there(group) || points.last().is_some_and(|(at, _)| *at >= before));
+    }
+
+    pub(super) fn points(&self, group: &str) -> &[Point] {
+        self.0.get(group).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn groups(&self) -> impl Iterator<Item = (&String, &Vec<Point>)> {
+        self.0.iter()
+    }
+
+    /// Takes up what was remembered before a restart.
+    pub(super) fn recall(&mut self, group: String, mut points: Vec<Point>) {
+        points.shared_sort();
+        points.dedup_by_key(|(at, _)| *at);
+        let excess = points.len().saturating_sub(POINTS_MAX);
+        points.drain(..excess);
+        self.0.insert(group, points);
+    }
+}
+
+/// Leaves out the inner point whose neighbours are closest together, for its age.
+fn leave_one_out(points: &mut Vec<Point>) {
+    let newest = points[points.len() - 1].0.0;
+    let gap = |at: &usize| {
+        let (before, age) = (points[at - 1].0.0, newest - points[*at].0.0);
+        i128::from(points[at + 1].0.0 - before) * 1_000_000 / i128::from(age.max(1))
+    };
+    let least = (1..points.len() - 1).min_by_key(gap).expect("there are inner points");
+    points.remove(least);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_week_is_remembered_and_the_last_minutes_in_full() {
+        let mut history = History::default();
+        let week = 604_800 / 10;
+        (0..week).for_each(|n| history.add(Timestamp(n * 10_000), "g", 5));
+        let points = history.points("g");
+        assert_eq!((points.len(), points[0].0, points[POINTS_MAX - 1].0), (POINTS_MAX, Timestamp(0), Timestamp((week - 1) * 10_000)));
+        assert!(points.is_sorted_by(|a, b| a.0 < b.0));
+        let newest = (week - 1) * 10_000;
+        let coarse =
+            points.windows(2).map(|pair| (newest - pair[0].0.0, pair[1].0.0 - pair[0].0.0)).find(|(age, gap)| *gap > 10_000 + age / 5);
+        assert_eq!(coarse, None, "no gap is wide for its age");
+    }
+
+    #[test]
+    fn a_clock_that_goes_back_takes_what_it_said_along() {
+        let mut history = History::default();
+        [(10, 1), (20, 2), (15, 3)].iter().for_each(|(at, lag)| history.add(Timestamp(*at), "g", *lag));
+        assert_eq!(history.points("g"), [(Timestamp(10), 1), (Timestamp(15), 3)]);
+    }
+
+    #[test]
+    fn what_is_gone_is_forgotten_after_a_while() {
+        let mut history = History::default();
+        history.add(Timestamp(10), "there", 1);
+        history.add(Timestamp(10), "gone", 1);
+        history.recall("young".to_owned(), vec![(Timestamp(30), 1), (Timestamp(20), 2)]);
+        history.forget(Timestamp(20), |group| group == "there");
+        assert_eq!(history.groups().map(|(group, _)| group.as_str()).collect::<Vec<_>>(), ["there", "young"]);
+    }
+}

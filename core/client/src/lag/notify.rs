@@ -1,0 +1,214 @@
+//! Decides which notifications are due, by Burrow's rules (`core/internal/notifier/coordinator.go`). The node sends them.
+//!
+//! One rule differs: with `send-once`, each incident is notified once. Unless it also sends close notifications, Burrow notifies only the
+//! first incident of each group.
+
+use super::Status;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::time::Timestamp;
+use std::time::Duration;
+
+/// When one receiver wants to be told, in Burrow's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// `threshold`: of a group that does as badly, or worse.
+    pub threshold: Status,
+    /// `send-interval`: so often, while it goes on.
+    pub send_interval: Duration,
+    /// `send-close`: also when it is over.
+    pub send_close: bool,
+    /// `send-once`: once, and not again while it goes on.
+    pub send_once: bool,
+}
+
+impl Default for Rules {
+    /// Burrow's own.
+    fn default() -> Self {
+        Self { threshold: Status::Warn, send_interval: Duration::from_secs(60), send_close: false, send_once: false }
+    }
+}
+
+/// Something to tell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Notice {
+    /// The incident; each has another one. 0 for a group that is OK and has no incident, which only a threshold of OK reports.
+    pub id: u64,
+    /// When it began.
+    pub start: Timestamp,
+    /// It is over.
+    pub is_close: bool,
+}
+
+/// A group that is not well.
+#[derive(Clone, Copy, Debug)]
+struct Incident {
+    id: u64,
+    start: Timestamp,
+    /// Its notices so far, without those that were not delivered.
+    notices: u64,
+}
+
+/// What one receiver knows of one group.
+#[derive(Clone, Copy, Debug, Default)]
+struct Known {
+    incident: Option<Incident>,
+    told: Option<Timestamp>,
+    /// When it was last reported as OK, since its last incident. Separate from `told`, so that such a report never delays an alert.
+    reported_ok: Option<Timestamp>,
+}
+
+impl Rules {
+    /// Whether less than `send_interval` has passed since `sent`.
+    fn is_too_soon(&self, sent: Option<Timestamp>, now: Timestamp) -> bool {
+        let interval = i64::try_from(self.send_interval.as_millis()).unwrap_or(i64::MAX);
+        sent.is_some_and(|sent| now.0.saturating_sub(sent.0) < interval)
+    }
+}
+
+/// What one receiver was told.
+#[derive(Clone, Debug)]
+pub struct Notifier {
+    rules: Rules,
+    groups: SortedMap<String, Known>,
+    next: u64,
+}
+
+impl Notifier {
+    /// Nothing yet. Incidents are numbered from `first`, so that those of another run are told apart.
+    #[must_use]
+    pub fn new(rules: Rules, first: u64) -> Self {
+        Self { rules, groups: SortedMap::new(), next: first }
+    }
+
+    /// A group was judged: what is to be told of it.
+    pub fn judged(&mut self, now: Timestamp, group: &str, status: Status) -> Option<Notice> {
+        let known = self.groups.entry(group.to_owned()).or_default();
+        if status > Status::Ok && known.incident.is_none() {
+            known.incident = Some(Incident { id: self.next, start: now, notices: 0 });
+            known.reported_ok = None;
+            self.next = self.next.wrapping_add(1);
+        }
+        if status <= Status::Ok {
+            let Some(over) = known.incident.take() else {
+                let is_repeated = self.rules.send_once && known.reported_ok.is_some();
+                if status < self.rules.threshold || is_repeated || self.rules.is_too_soon(known.reported_ok, now) {
+                    return None;
+                }
+                known.reported_ok = Some(now);
+                return Some(Notice { id: 0, start: now, is_close: false });
+            };
+            // Whoever was not told of the beginning is not told of the end.
+            let is_due = self.rules.send_close && over.notices > 0;
+            if is_due {
+                known.told = None;
+            }
+            return is_due.then_some(Notice { id: over.id, start: over.start, is_close: true });
+        }
+        let incident = known.incident.as_mut()?;
+        let is_repeated = self.rules.send_once && incident.notices > 0;
+        if status < self.rules.threshold || is_repeated || self.rules.is_too_soon(known.told, now) {
+            return None;
+        }
+        incident.notices += 1;
+        known.told = Some(now);
+        Some(Notice { id: incident.id, start: incident.start, is_close: false })
+    }
+
+    /// A notice was not delivered: it is due again the next time the group is judged. An incident stays open until its close is delivered.
+    pub fn untold(&mut self, group: &str, notice: &Notice) {
+        let Some(known) = self.groups.get_mut(group) else { return };
+        (known.told, known.reported_ok) = (None, None);
+        if notice.is_close {
+            known.incident.get_or_insert(Incident { id: notice.id, start: notice.start, notices: 1 });
+        } else if let Some(incident) = &mut known.incident {
+            incident.notices = incident.notices.saturating_sub(1);
+        }
+    }
+
+    /// Forgets the groups that are gone.
+    pub fn keep(&mut self, is_there: impl Fn(&str) -> bool) {
+        self.groups.retain(|group, _| is_there(group));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What is told of a group that is judged every 30 s: `!` a beginning or a reminder, `.` nothing, `x` an end.
+    fn told(rules: Rules, statuses: &[Status]) -> String {
+        let mut notifier = Notifier::new(rules, 1);
+        let word = |notice: Option<Notice>| notice.map_or('.', |notice| if notice.is_close { 'x' } else { '!' });
+        (0_i64..).zip(statuses).map(|(n, status)| word(notifier.judged(Timestamp(n * 30_000), "g", *status))).collect()
+    }
+
+    const TROUBLE: [Status; 8] = [Status::Ok, Status::Warn, Status::Err, Status::Err, Status::Err, Status::Ok, Status::Err, Status::Ok];
+
+    #[test]
+    fn a_group_in_trouble_is_told_of_at_the_interval() {
+        assert_eq!(told(Rules::default(), &TROUBLE), ".!.!..!.");
+    }
+
+    #[test]
+    fn the_threshold_holds_back_what_is_less_bad() {
+        assert_eq!(told(Rules { threshold: Status::Err, ..Rules::default() }, &TROUBLE), "..!.!.!.");
+    }
+
+    #[test]
+    fn the_end_is_told_of_if_the_beginning_was() {
+        let rules = Rules { send_close: true, ..Rules::default() };
+        assert_eq!(told(rules, &TROUBLE), ".!.!.x!x");
+        assert_eq!(told(Rules { threshold: Status::Err, ..rules }, &[Status::Warn, Status::Ok]), "..");
+    }
+
+    #[test]
+    fn a_threshold_of_ok_reports_healthy_groups_without_delaying_alerts() {
+        let rules = Rules { threshold: Status::Ok, ..Rules::default() };
+        assert_eq!(told(rules, &[Status::Ok; 5]), "!.!.!");
+        let statuses = [Status::Ok, Status::Err, Status::Err, Status::Ok, Status::Ok, Status::Ok, Status::Ok];
+        assert_eq!(told(Rules { send_close: true, ..rules }, &statuses), "!!.x!.!");
+        assert_eq!(told(Rules { send_close: true, send_once: true, ..rules }, &statuses), "!!.x!..");
+    }
+
+    #[test]
+    fn an_undelivered_close_is_retried() {
+        let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
+        notifier.judged(Timestamp(1), "g", Status::Err);
+        let close = notifier.judged(Timestamp(2), "g", Status::Ok).expect("the incident is over");
+        notifier.untold("g", &close);
+        assert_eq!(notifier.judged(Timestamp(3), "g", Status::Ok), Some(close));
+        assert_eq!(notifier.judged(Timestamp(4), "g", Status::Ok), None);
+    }
+
+    #[test]
+    fn an_undelivered_reminder_does_not_cancel_the_close() {
+        let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
+        notifier.judged(Timestamp(0), "g", Status::Err);
+        let reminder = notifier.judged(Timestamp(60_000), "g", Status::Err).expect("the interval has passed");
+        notifier.untold("g", &reminder);
+        assert!(notifier.judged(Timestamp(61_000), "g", Status::Ok).is_some_and(|notice| notice.is_close));
+    }
+
+    #[test]
+    fn once_is_once_an_incident() {
+        let rules = Rules { send_once: true, ..Rules::default() };
+        assert_eq!(told(rules, &TROUBLE), ".!....!.");
+        assert_eq!(told(Rules { send_close: true, ..rules }, &TROUBLE), ".!...x!x");
+    }
+
+    #[test]
+    fn incidents_are_told_apart_and_have_a_beginning() {
+        let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
+        let at = |second: i64| Timestamp(second * 1000);
+        let notice = |id, start, is_close| Some(Notice { id, start: at(start), is_close });
+        assert_eq!(notifier.judged(at(1), "a", Status::Err), notice(7, 1, false));
+        assert_eq!(notifier.judged(at(2), "b", Status::Err), notice(8, 2, false));
+        assert_eq!(notifier.judged(at(70), "a", Status::Err), notice(7, 1, false));
+        assert_eq!(notifier.judged(at(71), "a", Status::Ok), notice(7, 1, true));
+        assert_eq!(notifier.judged(at(80), "b", Status::Err), notice(8, 2, false));
+        notifier.untold("b", &Notice { id: 8, start: at(2), is_close: false });
+        assert_eq!(notifier.judged(at(81), "b", Status::Err), notice(8, 2, false), "it did not arrive");
+        notifier.keep(|group| group == "a");
+        assert_eq!(notifier.judged(at(82), "b", Status::Ok), None, "it was gone meanwhile");
+    }
+}

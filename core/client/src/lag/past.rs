@@ -1,0 +1,72 @@
+//! The monitor state that must be saved across restarts: the history of log end offsets and of lag. Commits are read again instead.
+
+use super::cluster::{Cluster, Ends, Watched};
+use super::history::Point;
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::topic::TopicPartition;
+use std::collections::BTreeMap;
+
+/// Points of an end's curve that are kept: enough to date a record by.
+const ENDS_MAX: usize = 32;
+
+/// The past of one cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Past {
+    /// How far each group was behind.
+    pub lags: BTreeMap<String, Vec<Point>>,
+    /// Where each partition's log ended.
+    pub ends: BTreeMap<TopicPartition, Vec<(Timestamp, Offset)>>,
+}
+
+impl Cluster {
+    /// What should be kept for the next monitor.
+    #[must_use]
+    pub fn past(&self) -> Past {
+        let ends = self.topics.iter().flat_map(|(topic, watched)| {
+            let part = |partition| TopicPartition { topic: topic.clone(), partition };
+            watched.ends.iter().map(move |(partition, ends)| (part(*partition), ends.curve.points(ENDS_MAX)))
+        });
+        Past { lags: self.history.groups().map(|(group, points)| (group.clone(), points.clone())).collect(), ends: ends.collect() }
+    }
+
+    /// Takes up what an earlier monitor kept, before anything was seen. Topics that are gone since are forgotten with the first look.
+    pub fn recall(&mut self, past: Past) {
+        past.lags.into_iter().for_each(|(group, points)| self.history.recall(group, points));
+        for (part, points) in past.ends {
+            let watched: &mut Watched = self.topics.entry(part.topic).or_default();
+            let Ok(number) = usize::try_from(part.partition.0) else { continue };
+            watched.partitions = watched.partitions.max(number.saturating_add(1));
+            let ends: &mut Ends = watched.ends.entry(part.partition).or_default();
+            points.into_iter().for_each(|(at, end)| ends.curve.add(at, end));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Settings, TimeLag};
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn the_next_monitor_knows_how_old_a_record_is() {
+        let part = TopicPartition::new("words", 1);
+        let topics = [("words".into(), Some(2))].into();
+        let at = |second: i64| Timestamp(second * 1000);
+        let mut first = Cluster::new(Settings::default());
+        first.saw_topics(&topics);
+        (0..100).for_each(|n| first.saw_end(at(n * 10), &part, Offset(n * n)));
+        first.read_commit(at(990), "g", &part, Offset(2500), at(990));
+        first.remember(at(990));
+
+        let mut second = Cluster::new(Settings::default());
+        second.recall(first.past());
+        assert_eq!((second.curve("g"), second.groups().count()), (&[(at(990), 9801 - 2500)][..], 0));
+        second.saw_topics(&topics);
+        second.saw_end(at(1200), &part, Offset(9900));
+        second.read_commit(at(1200), "g", &part, Offset(2500), at(990));
+        let lag = second.report("g", at(1200)).and_then(|report| report.max_time_lag()).expect("it is behind");
+        assert!(matches!(lag, TimeLag::About(lag) if lag.abs_diff(Duration::from_secs(700)) < Duration::from_secs(10)), "{lag:?}");
+    }
+}

@@ -1,0 +1,160 @@
+//! Combines commits read from `__consumer_offsets` with offsets polled from the coordinator.
+//!
+//! Commits from the log have timestamps and are complete, so polling normally only detects deletions. If consecutive polls return an offset
+//! that was not read from the log, the monitor falls back to polling. A changed offset is then a commit. An unchanged offset counts as a
+//! repeated commit while a live member owns the partition, so a stuck consumer shows as stalled. Otherwise it does not, so a missing
+//! consumer shows as stopped.
+
+use super::cluster::{Cluster, Consumed, Group, Owner};
+use super::window::NewCommit;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::Offset;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::topic::{Topic, TopicPartition};
+use std::collections::BTreeMap;
+
+/// After so many looks that tell of what was not read, the log of commits is taken as not read.
+const UNREAD_MAX: u32 = 2;
+
+/// What was seen in one look at a cluster. What could not be seen is absent, and stays as it was.
+#[derive(Clone, Debug, Default)]
+pub struct Look {
+    /// All topics, and how many partitions each has where that is told.
+    pub topics: Option<BTreeMap<Topic, Option<usize>>>,
+    /// Where logs end.
+    pub ends: BTreeMap<TopicPartition, Offset>,
+    /// The groups.
+    pub groups: BTreeMap<String, GroupLook>,
+    /// Whether those are all groups.
+    pub has_all_groups: bool,
+}
+
+/// What was seen of one group.
+#[derive(Clone, Debug, Default)]
+pub struct GroupLook {
+    /// Which members own what.
+    pub owners: Option<BTreeMap<TopicPartition, Owner>>,
+    /// All that it has committed.
+    pub offsets: Option<BTreeMap<TopicPartition, Offset>>,
+}
+
+impl Cluster {
+    /// Takes in a look.
+    pub fn saw(&mut self, now: Timestamp, look: &Look) {
+        if let Some(topics) = &look.topics {
+            self.saw_topics(topics);
+        }
+        for (part, end) in &look.ends {
+            self.saw_end(now, part, *end);
+        }
+        for (name, group) in &look.groups {
+            // Owners first: they tell what an unchanged offset means.
+            if let Some(owners) = &group.owners {
+                self.saw_owners(name, owners);
+            }
+            if let Some(offsets) = &group.offsets {
+                self.saw_offsets(now, name, offsets);
+            }
+        }
+        if look.has_all_groups {
+            self.saw_groups(&look.groups);
+        }
+        self.expire(now);
+    }
+
+    /// A group committed `offset` at `at`, as the log of commits says; the commits of a group must come in its order.
+    pub fn read_commit(&mut self, now: Timestamp, group: &str, part: &TopicPartition, offset: Offset, at: Timestamp) {
+        self.order += 1;
+        let order = self.order;
+        if self.is_expired(at, now) {
+            // It is as if the monitor had forgotten it: whoever asks its coordinator is told of an offset that nobody commits.
+            self.forgotten.entry(group.to_owned()).or_default().insert(part.clone(), offset);
+            return;
+        }
+        // Its coordinator may have told of it before it was read.
+        let told = self.group_mut(group).and_then(|group| group.consumed_mut(part)).filter(|consumed| !consumed.is_read);
+        if let Some(window) = told.and_then(|consumed| consumed.window.as_mut()) {
+            // An open transaction held it back, and polling has seen later commits since. It is not a rewind.
+            if window.commits().last().is_some_and(|newest| offset < newest.offset && at < newest.at) {
+                return;
+            }
+            window.take_back(offset, at);
+        }
+        self.saw_commit(now, group, part, NewCommit { offset, order, at });
+        if let Some(forgotten) = self.forgotten.get_mut(group) {
+            forgotten.remove(part);
+        }
+        if let Some(consumed) = self.group_mut(group).and_then(|group| group.consumed_mut(part)) {
+            (consumed.is_read, consumed.unread) = (true, 0);
+        }
+    }
+
+    /// These are all offsets that a group has committed, as its coordinator tells at `now`. What it does not tell of is forgotten: offsets were
+    /// deleted, or have expired. Nothing is made of what stands where it stood when the monitor forgot the group.
+    pub fn saw_offsets(&mut self, now: Timestamp, group: &str, offsets: &BTreeMap<TopicPartition, Offset>) {
+        self.order += 1;
+        let order = self.order;
+        if let Some(group) = self.group_mut(group) {
+            group.forget_others(offsets);
+        }
+        let mut forgotten = self.forgotten.remove(group).unwrap_or_default();
+        forgotten.retain(|part, offset| offsets.get(part) == Some(offset));
+        for (part, offset) in offsets.iter().filter(|(part, _)| !forgotten.contains_key(*part)) {
+            if self.group_mut(group).is_none_or(|group| group.has_committed(part, *offset)) {
+                self.saw_commit(now, group, part, NewCommit { offset: *offset, order, at: now });
+            }
+        }
+        if !forgotten.is_empty() {
+            self.forgotten.insert(group.to_owned(), forgotten);
+        }
+        self.mark_uncommitted(now, group);
+    }
+
+    /// Marks the partitions that a member owns without a commit. Only the coordinator's offsets show that there is none.
+    fn mark_uncommitted(&mut self, now: Timestamp, name: &str) {
+        let Some(group) = self.group(name) else { return };
+        let mut marks = Vec::new();
+        for (part, consumed) in group.parts().filter(|(_, consumed)| consumed.owner.is_some() && consumed.window.is_none()) {
+            let has_lag = self.lag_from(&part, self.position(name, &part, consumed)) > self.settings().allowed_lag;
+            marks.push((part, consumed.uncommitted_since.filter(|_| has_lag).unwrap_or(now)));
+        }
+        for (part, since) in marks {
+            if let Some(consumed) = self.group_mut(name).and_then(|group| group.consumed_mut(&part)) {
+                consumed.uncommitted_since = Some(since);
+            }
+        }
+    }
+}
+
+impl Group {
+    fn consumed_mut(&mut self, part: &TopicPartition) -> Option<&mut Consumed> {
+        self.parts.get_mut(&part.topic)?.get_mut(&part.partition)
+    }
+
+    /// Whether an offset that is told counts as a commit.
+    fn has_committed(&mut self, part: &TopicPartition, offset: Offset) -> bool {
+        let Some(consumed) = self.consumed_mut(part) else { return true };
+        let is_new = consumed.commits().last().is_none_or(|newest| newest.offset != offset);
+        if consumed.is_read {
+            consumed.unread = if is_new { consumed.unread + 1 } else { 0 };
+            consumed.is_read = consumed.unread < UNREAD_MAX;
+        }
+        !consumed.is_read && (consumed.owner.is_some() || is_new)
+    }
+
+    fn forget_others(&mut self, offsets: &BTreeMap<TopicPartition, Offset>) {
+        for (topic, parts) in &mut self.parts {
+            for (partition, consumed) in parts.iter_mut() {
+                let part = TopicPartition { topic: topic.clone(), partition: *partition };
+                if !offsets.contains_key(&part) {
+                    (consumed.window, consumed.is_read) = (None, false);
+                }
+            }
+        }
+        let is_used = |consumed: &Consumed| consumed.window.is_some() || consumed.owner.is_some() || consumed.uncommitted_since.is_some();
+        self.parts.retain(|_, parts| parts.values().any(is_used));
+        if self.parts.values().flat_map(SortedMap::values).all(|consumed| consumed.window.is_none()) {
+            self.last_commit = None;
+        }
+    }
+}

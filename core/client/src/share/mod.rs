@@ -1,0 +1,265 @@
+//! The share consumer (KIP-932): a member of a share group, which gets records under a lock and acknowledges each of them.
+//!
+//! It fetches only while the application waits for records. A record that is not acknowledged is delivered again when its lock expires or its
+//! consumer closes. `membership` sends the heartbeats, `sessions` the fetches and acknowledgements, and `records` decodes the acquired records.
+
+mod membership;
+mod records;
+mod sessions;
+
+use super::cluster::Cluster;
+use super::io::Common;
+use super::links::{LinkEffect, Outcome};
+use super::producer::Token;
+use super::{Effect, Input, Topic, TopicPartition};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_protocol::rng::stream;
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::wire::record::Record;
+use membership::Membership;
+use sessions::Session;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// How a share consumer behaves. Names and defaults are Kafka's. Where a group starts and what it may see are configs of the group.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The connection settings.
+    pub common: Common,
+    /// `group.id`
+    pub group: String,
+    /// The topics that it subscribes to.
+    pub topics: Vec<String>,
+    /// `fetch.max.wait.ms`. An acknowledgement may wait this long for a fetch from the same broker.
+    pub fetch_max_wait: Duration,
+    /// `fetch.max.bytes`
+    pub fetch_max_bytes: i32,
+    /// The most that one batch may take after decompression, in bytes.
+    pub decompressed_max_bytes: usize,
+}
+
+impl Config {
+    /// Kafka's defaults.
+    #[must_use]
+    pub fn new(common: Common, group: impl Into<String>, topics: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self {
+            common: Common { auto_create_topics: false, ..common },
+            group: group.into(),
+            topics: topics.into_iter().map(Into::into).collect(),
+            fetch_max_wait: Duration::from_millis(500),
+            fetch_max_bytes: 50 << 20,
+            decompressed_max_bytes: 64 << 20,
+        }
+    }
+}
+
+/// What becomes of a delivered record. The numbers are Kafka's `AcknowledgeType`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acknowledgement {
+    /// It was processed.
+    Accept = 1,
+    /// It should be delivered again, unless it has reached the group's delivery limit.
+    Release = 2,
+    /// It cannot be processed, and is not delivered again.
+    Reject = 3,
+}
+
+/// Identifies a delivery when it is acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    broker: BrokerId,
+    partition: PartitionId,
+    offset: Offset,
+}
+
+impl Receipt {
+    /// The broker that holds the lock.
+    #[must_use]
+    pub fn broker(&self) -> BrokerId {
+        self.broker
+    }
+}
+
+/// A record that this consumer has acquired.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delivery {
+    /// Its partition.
+    pub part: TopicPartition,
+    /// Its offset, timestamp, key, value and headers.
+    pub record: Record,
+    /// How often the group has got it, including this time.
+    pub count: i16,
+    /// When the fetch that acquired it was sent.
+    pub fetched_at: Instant,
+    /// When its lock expires at the earliest.
+    pub locked_until: Instant,
+    /// For [`Command::Acknowledge`].
+    pub receipt: Receipt,
+}
+
+/// What an application asks of a share consumer.
+#[derive(Clone, Debug)]
+pub enum Command {
+    /// One [`Event::Records`] follows as soon as there are any.
+    Poll {
+        /// At least one.
+        max_records: usize,
+    },
+    /// [`Event::Acknowledged`] follows.
+    Acknowledge {
+        /// Comes back with the outcome.
+        token: Token,
+        /// What becomes of each delivery.
+        acknowledgements: Vec<(Receipt, Acknowledgement)>,
+    },
+    /// Sends the remaining acknowledgements, releases all other records, and leaves the group. [`Event::Closed`] follows.
+    Close,
+}
+
+/// What a share consumer tells its application.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// At least one record.
+    Records(Vec<Delivery>),
+    /// The outcome of an [`Acknowledge`](Command::Acknowledge).
+    Acknowledged {
+        /// Which.
+        token: Token,
+        /// The acknowledgements that were not confirmed. Their records may be delivered again. The others are stored.
+        failed: Vec<(Receipt, ErrorCode)>,
+    },
+    /// Acquired records cannot be decoded. They are released, so they reach the delivery limit unless another member can read them.
+    Corrupt {
+        /// Their partition.
+        part: TopicPartition,
+        /// The first of them.
+        at: Offset,
+    },
+    /// The group or a topic cannot be used, for example because of ACLs. The consumer keeps retrying.
+    Failed(ErrorCode),
+    /// The consumer is closed.
+    Closed,
+}
+
+type PartitionId = (Uuid, PartitionIndex);
+
+/// What a request in flight is for.
+#[derive(Clone, Copy, Debug)]
+enum Purpose {
+    Membership,
+    Session(BrokerId),
+}
+
+/// The sans-IO share consumer.
+#[derive(Clone, Debug)]
+pub struct ShareConsumer {
+    config: Config,
+    cluster: Cluster<Purpose>,
+    membership: Membership,
+    sessions: SortedMap<BrokerId, Session>,
+    /// For each `Acknowledge` in progress, how many of its acknowledgements have no outcome yet, and those that have failed.
+    outcomes: SortedMap<Token, (usize, Vec<(Receipt, ErrorCode)>)>,
+    /// Acquired, and not yet returned.
+    buffered: VecDeque<Delivery>,
+    /// How many records the application waits for.
+    demand: Option<usize>,
+    events: VecDeque<Event>,
+    wake: Option<Instant>,
+    /// While it closes, when it stops waiting for brokers.
+    closing_until: Option<Instant>,
+    is_closed: bool,
+}
+
+impl ShareConsumer {
+    /// A consumer that joins its group with its first input. The seed decides its member id.
+    #[must_use]
+    pub fn new(config: Config, seed: u64) -> Self {
+        let mut cluster = Cluster::new(config.common.clone(), stream(seed, "share consumer"));
+        config.topics.iter().for_each(|topic| cluster.want(&Topic::from(topic.as_str())));
+        let (membership, (sessions, outcomes, buffered, events)) = (Membership::new(cluster.rng()), Default::default());
+        Self {
+            config,
+            cluster,
+            membership,
+            sessions,
+            outcomes,
+            buffered,
+            demand: None,
+            events,
+            wake: None,
+            closing_until: None,
+            is_closed: false,
+        }
+    }
+
+    /// Handles what has happened.
+    pub fn handle_input(&mut self, Now { at: now, .. }: Now, input: Input<Command>) {
+        match input {
+            _ if self.is_closed => return,
+            Input::App(Command::Poll { max_records }) => self.demand = Some(max_records.max(1)),
+            Input::App(Command::Acknowledge { token, acknowledgements }) => self.acknowledge(token, acknowledgements),
+            Input::App(Command::Close) => drop(self.closing_until.get_or_insert(now.after(self.config.common.request_timeout))),
+            Input::Tick | Input::Connected { .. } | Input::Closed { .. } | Input::Answer { .. } | Input::Written { .. } => {
+                let outcomes = self.cluster.absorb(now, input);
+                self.on_outcomes(now, outcomes);
+            }
+        }
+        self.drive(now);
+    }
+
+    /// The next thing to do; `None` until the next input.
+    pub fn poll_effect(&mut self) -> Option<Effect<Event>> {
+        self.events.pop_front().map(Effect::Event).or_else(|| self.cluster.poll().map(LinkEffect::into_effect))
+    }
+
+    /// When to send [`Input::Tick`].
+    #[must_use]
+    pub fn deadline(&self) -> Option<Instant> {
+        self.wake
+    }
+
+    fn on_outcomes(&mut self, now: Instant, outcomes: Vec<Outcome<Purpose>>) {
+        for outcome in outcomes {
+            let (purpose, response) = match outcome {
+                Outcome::Answered { of, response } => (of, Some(*response)),
+                Outcome::Lost { of } | Outcome::Written { of } => (of, None),
+            };
+            match purpose {
+                Purpose::Membership => self.on_membership_response(now, response),
+                Purpose::Session(broker) => self.on_session_response(now, broker, response),
+            }
+        }
+    }
+
+    /// Does everything that can be done now.
+    fn drive(&mut self, now: Instant) {
+        self.cluster.begin(now);
+        self.return_records(now);
+        self.drive_sessions(now);
+        self.drive_membership(now);
+        if self.closing_until.is_some_and(|until| until <= now || self.membership.has_left()) {
+            self.abandon_sessions();
+            self.cluster.close();
+            self.events.push_back(Event::Closed);
+            (self.is_closed, self.wake) = (true, None);
+            return;
+        }
+        let own = self.sessions.values().map(Session::retry_at).chain([self.membership.due()]).chain(self.closing_until);
+        self.wake = own.filter(|at| *at > now).chain(self.cluster.deadline(now).map(|(at, _)| at)).min();
+    }
+
+    fn return_records(&mut self, now: Instant) {
+        let Some(max) = self.demand.filter(|_| self.closing_until.is_none()) else { return };
+        self.buffered.retain(|delivery| now < delivery.locked_until);
+        if !self.buffered.is_empty() {
+            self.demand = None;
+            self.events.push_back(Event::Records(self.buffered.drain(..max.min(self.buffered.len())).collect()));
+        }
+    }
+
+    fn backoff(&mut self, now: Instant, failures: u32) -> Instant {
+        now.after(self.config.common.retry_backoff.after(failures, self.cluster.rng()))
+    }
+}

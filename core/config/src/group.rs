@@ -1,0 +1,196 @@
+//! Per-group configuration. Names, validation and error messages follow Kafka's `GroupConfig`.
+
+use super::consumer_groups::{ConsumerGroups, Pace};
+use super::{Key, Kind, Properties, Valid, Value};
+
+const SESSION: &str = "consumer.session.timeout.ms";
+const HEARTBEAT: &str = "consumer.heartbeat.interval.ms";
+
+/// A key overrides the broker's key of that name with the prefix `group.`, if there is one.
+static KEYS: [Key; 15] = [
+    Key {
+        name: HEARTBEAT,
+        kind: Kind::Int,
+        default: Some("5000"),
+        valid: Valid::AtLeast(1),
+        doc: "The heartbeat interval given to the members of this consumer group.",
+    },
+    Key {
+        name: SESSION,
+        kind: Kind::Int,
+        default: Some("45000"),
+        valid: Valid::AtLeast(1),
+        doc: "How long the coordinator waits for a heartbeat before it removes a member of this consumer group.",
+    },
+    Key {
+        name: "share.auto.offset.reset",
+        kind: Kind::String,
+        default: Some("latest"),
+        valid: Valid::Any,
+        doc: "Where a share group starts in a new partition: `latest`, `earliest`, or `by_duration:` and an ISO 8601 duration such as `PT1H`.",
+    },
+    Key {
+        name: "share.delivery.count.limit",
+        kind: Kind::Int,
+        default: Some("5"),
+        valid: Valid::Between(2, 25),
+        doc: "How often a record is delivered to a share group before it is archived.",
+    },
+    Key {
+        name: "share.heartbeat.interval.ms",
+        kind: Kind::Int,
+        default: Some("5000"),
+        valid: Valid::AtLeast(1),
+        doc: "The heartbeat interval given to the members of a share group.",
+    },
+    Key {
+        name: "share.isolation.level",
+        kind: Kind::String,
+        default: Some("read_uncommitted"),
+        valid: Valid::Words(&["read_committed", "read_uncommitted"]),
+        doc: "With `read_committed`, a share group gets no records of open or aborted transactions.",
+    },
+    Key {
+        name: "share.partition.max.record.locks",
+        kind: Kind::Int,
+        default: Some("2000"),
+        valid: Valid::Between(100, 10_000),
+        doc: "How many records of a partition a share group can have in flight.",
+    },
+    Key {
+        name: "share.record.lock.duration.ms",
+        kind: Kind::Int,
+        default: Some("30000"),
+        valid: Valid::AtLeast(1),
+        doc: "How long a member of a share group holds an acquired record.",
+    },
+    Key {
+        name: "share.renew.acknowledge.enable",
+        kind: Kind::Boolean,
+        default: Some("true"),
+        valid: Valid::Any,
+        doc: "Whether the members of a share group may renew their locks.",
+    },
+    Key {
+        name: "share.session.timeout.ms",
+        kind: Kind::Int,
+        default: Some("45000"),
+        valid: Valid::AtLeast(1),
+        doc: "How long the coordinator waits for a heartbeat before it removes a member of a share group.",
+    },
+    Key {
+        name: "streams.assignment.interval.ms",
+        kind: Kind::Int,
+        default: Some("1000"),
+        valid: Valid::AtLeast(0),
+        doc: "The least time between two assignments of a streams group with more than 100 members. At most 15000.",
+    },
+    Key {
+        name: "streams.heartbeat.interval.ms",
+        kind: Kind::Int,
+        default: Some("5000"),
+        valid: Valid::AtLeast(1),
+        doc: "The heartbeat interval given to the members of a streams group.",
+    },
+    Key {
+        name: "streams.initial.rebalance.delay.ms",
+        kind: Kind::Int,
+        default: Some("3000"),
+        valid: Valid::AtLeast(0),
+        doc: "How long the coordinator waits for more members before it assigns the tasks of a streams group that was empty.",
+    },
+    Key {
+        name: "streams.num.standby.replicas",
+        kind: Kind::Int,
+        default: Some("0"),
+        valid: Valid::AtLeast(0),
+        doc: "The number of standby tasks for each stateful task of a streams group.",
+    },
+    Key {
+        name: "streams.session.timeout.ms",
+        kind: Kind::Int,
+        default: Some("45000"),
+        valid: Valid::AtLeast(1),
+        doc: "How long the coordinator waits for a heartbeat before it removes a member of a streams group.",
+    },
+];
+
+/// Every setting, by name.
+#[must_use]
+pub fn keys() -> &'static [Key] {
+    &KEYS
+}
+
+/// The configs that a change must be validated with: those that it sets, and the session timeout or heartbeat interval that goes with one.
+pub fn affected(before: &Properties, after: &Properties) -> Properties {
+    let mut affected = super::changed(before, after);
+    for kind in ["consumer", "share", "streams"] {
+        let pair = [format!("{kind}.session.timeout.ms"), format!("{kind}.heartbeat.interval.ms")];
+        if pair.iter().any(|name| before.get(name) != after.get(name)) {
+            affected.extend(pair.iter().filter_map(|name| Some((name.clone(), after.get(name)?.clone()))));
+        }
+    }
+    affected
+}
+
+/// Whether a group may have these settings.
+///
+/// # Errors
+/// Why not.
+pub fn validate(own: &Properties, groups: &ConsumerGroups) -> Result<(), String> {
+    for (name, text) in own {
+        let key = KEYS.iter().find(|key| key.name == name).ok_or_else(|| format!("Unknown group config name: {name}"))?;
+        let value = key.parse(text)?;
+        if !name.starts_with("consumer.") {
+            continue;
+        }
+        let (least, most) = if name == SESSION {
+            (groups.least.session_ms, groups.most.session_ms)
+        } else {
+            (groups.least.heartbeat_ms, groups.most.heartbeat_ms)
+        };
+        if !matches!(value, Value::Number(value) if (i64::from(least)..=i64::from(most)).contains(&value)) {
+            return Err(format!("{name} must be in the range {least} to {most} inclusive."));
+        }
+    }
+    let pace = pace(own, groups.pace, groups.least, groups.most);
+    if pace.session_ms > pace.heartbeat_ms { Ok(()) } else { Err(format!("{SESSION} must be greater than {HEARTBEAT}")) }
+}
+
+/// The pace of a group with these settings: its own, else the broker's; within bounds that may have changed since it was set.
+#[must_use]
+pub fn pace(own: &Properties, broker: Pace, least: Pace, most: Pace) -> Pace {
+    let set = |name: &str| own.get(name).and_then(|text| text.trim().parse::<i32>().ok());
+    // Bounds that contradict each other were refused at the start.
+    let within = |value: i32, least: i32, most: i32| value.max(least).min(most);
+    Pace {
+        session_ms: set(SESSION).map_or(broker.session_ms, |ms| within(ms, least.session_ms, most.session_ms)),
+        heartbeat_ms: set(HEARTBEAT).map_or(broker.heartbeat_ms, |ms| within(ms, least.heartbeat_ms, most.heartbeat_ms)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn judge(set: &[(&str, &str)]) -> Result<(), String> {
+        let own = set.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        validate(&own, &ConsumerGroups::new(&Properties::new()).expect("defaults"))
+    }
+
+    #[test]
+    fn what_a_group_may_have_is_bounded_by_its_broker() {
+        assert_eq!(judge(&[(SESSION, "50000"), (HEARTBEAT, "15000")]), Ok(()));
+        assert_eq!(judge(&[(SESSION, "44999")]), Err(format!("{SESSION} must be in the range 45000 to 60000 inclusive.")));
+        assert_eq!(judge(&[(HEARTBEAT, "1")]), Err(format!("{HEARTBEAT} must be in the range 5000 to 15000 inclusive.")));
+        assert_eq!(judge(&[("nope", "1")]), Err("Unknown group config name: nope".to_owned()));
+        assert!(judge(&[(SESSION, "soon")]).is_err());
+    }
+
+    #[test]
+    fn what_was_set_is_kept_within_the_bounds_of_now() {
+        let groups = ConsumerGroups::new(&Properties::new()).expect("defaults");
+        let own = Properties::from([(SESSION.to_owned(), "90000".to_owned())]);
+        assert_eq!(pace(&own, groups.pace, groups.least, groups.most), Pace { session_ms: 60_000, heartbeat_ms: 5_000 });
+    }
+}

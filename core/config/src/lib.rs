@@ -1,0 +1,43 @@
+//! Configuration keys under Kafka's names, their validation, and their precedence.
+//!
+//! It never reads a file or the environment: the node does, and passes the broker a [`BrokerConfig`].
+#![forbid(unsafe_code)]
+
+mod bounded;
+pub mod broker;
+mod broker_keys;
+pub mod client_metrics;
+pub mod connections;
+pub mod consumer_groups;
+pub mod dynamic;
+pub mod group;
+pub mod ineffective;
+pub mod key;
+pub mod known;
+pub mod layers;
+pub mod limits;
+pub mod protective;
+pub mod quorum;
+pub mod remote;
+pub mod security;
+pub mod share;
+pub mod streams;
+pub mod topic;
+mod topic_keys;
+
+pub use broker::{BrokerConfig, Durability, Endpoint, LogDir};
+pub use consumer_groups::ConsumerGroups;
+pub use key::{Key, Kind, Valid, Value};
+pub use known::{Class, class};
+pub use layers::{Layers, Source, Synonym};
+pub use quorum::{QuorumConfig, Roles};
+pub use topic::TopicConfig;
+
+/// The properties of one resource that somebody set, by name.
+pub type Properties = std::collections::BTreeMap<String, String>;
+
+/// The entries of `after` that are new or have another value. Only these are validated: another release or other defaults may have allowed the rest.
+pub fn changed(before: &Properties, after: &Properties) -> Properties {
+    let changed = after.iter().filter(|(name, value)| before.get(*name) != Some(value));
+    changed.map(|(name, value)| (name.clone(), value.clone())).collect()
+}

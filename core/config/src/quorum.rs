@@ -1,0 +1,166 @@
+//! The static configuration of the metadata quorum: roles, initial voters, bootstrap servers and timeouts.
+//!
+//! The voter set in the metadata log takes precedence. Source: Kafka's `QuorumConfig` and `KRaftConfigs`.
+
+use super::broker::number;
+use super::{Endpoint, Properties};
+use klamm_protocol::address::Address;
+use klamm_protocol::id::{BrokerId, DirId, Uuid};
+use klamm_protocol::wire::records::control::QuorumOf;
+use klamm_protocol::wire::records::raft::{self, KRaftVersionFeature, VotersRecordVoter};
+use std::time::Duration;
+
+/// The folder of the metadata log.
+pub const METADATA_FOLDER: &str = "__cluster_metadata-0";
+/// A hidden cluster default: the offsets of the metadata log that repairs have skipped.
+pub const SKIPPED_OFFSETS: &str = "klamm.metadata.skipped.offsets";
+/// The quorum's feature levels that klamm speaks: fixed voters, and voters that change (KIP-853).
+pub const KRAFT_VERSIONS: KRaftVersionFeature = KRaftVersionFeature { min_supported_version: 0, max_supported_version: 1 };
+
+/// `process.roles`
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Roles {
+    /// Holds topics and serves clients.
+    pub broker: bool,
+    /// May vote in the metadata quorum, and lead it.
+    pub controller: bool,
+}
+
+impl Roles {
+    /// As the property says; both where it is not set.
+    #[must_use]
+    pub fn of(fixed: &Properties) -> Self {
+        let Some(roles) = fixed.get("process.roles").filter(|roles| !roles.trim().is_empty()) else {
+            return Self { broker: true, controller: true };
+        };
+        let has = |role| roles.split(',').any(|part| part.trim() == role);
+        Self { broker: has("broker"), controller: has("controller") }
+    }
+}
+
+/// What a node is told of the metadata quorum.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct QuorumConfig {
+    /// `process.roles`
+    pub roles: Roles,
+    /// The log directory that has, or gets, the metadata log.
+    pub dir: DirId,
+    /// Its `directory.id`: with the node's id it names a voter.
+    pub directory: Uuid,
+    /// Who voted when the newest snapshot was made, or is to vote at first. No voters: this node does not know them, and asks `bootstrap`.
+    pub initial: QuorumOf,
+    /// Whom to ask for the leader: `controller.quorum.bootstrap.servers`, or the addresses in `controller.quorum.voters`.
+    pub bootstrap: Vec<Address>,
+    /// `controller.listener.names`: of a voter's endpoints the one with the first of these names is dialled.
+    pub listeners: Vec<String>,
+    /// `controller.quorum.election.timeout.ms`
+    pub election_timeout: Duration,
+    /// `controller.quorum.election.backoff.max.ms`
+    pub election_backoff_max: Duration,
+    /// `controller.quorum.fetch.timeout.ms`
+    pub fetch_timeout: Duration,
+    /// `controller.quorum.request.timeout.ms`
+    pub request_timeout: Duration,
+    /// `controller.quorum.fetch.max.bytes`
+    pub fetch_max_bytes: i32,
+    /// `controller.quorum.fetch.snapshot.max.bytes`
+    pub fetch_snapshot_max_bytes: i32,
+    /// What becomes of the metadata log.
+    pub log: MetadataLog,
+}
+
+/// When the metadata log gets snapshots, and what of it is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct MetadataLog {
+    /// `metadata.log.max.record.bytes.between.snapshots`
+    pub snapshot_bytes: u64,
+    /// `metadata.log.max.snapshot.interval.ms`; `None` is never.
+    pub snapshot_interval: Option<Duration>,
+    /// `metadata.max.retention.bytes`; `None` is without bound.
+    pub retention_bytes: Option<u64>,
+    /// `metadata.max.retention.ms`; `None` is for ever.
+    pub retention_ms: Option<i64>,
+    /// `metadata.log.segment.bytes`; Kafka's `internal.metadata.log.segment.bytes`, for tests, takes its place and may be smaller.
+    pub segment_bytes: u32,
+    /// `metadata.log.segment.ms`
+    pub segment_ms: i64,
+}
+
+impl MetadataLog {
+    pub fn new(fixed: &Properties) -> Self {
+        let for_tests = fixed.get("internal.metadata.log.segment.bytes").and_then(|text| text.trim().parse().ok());
+        let usual = u32::try_from(number(fixed, "metadata.log.segment.bytes")).expect("the table bounds it");
+        let interval = u64::try_from(number(fixed, "metadata.log.max.snapshot.interval.ms")).expect("the table bounds it");
+        Self {
+            snapshot_bytes: u64::try_from(number(fixed, "metadata.log.max.record.bytes.between.snapshots")).expect("the table bounds it"),
+            snapshot_interval: (interval > 0).then(|| Duration::from_millis(interval)),
+            retention_bytes: u64::try_from(number(fixed, "metadata.max.retention.bytes")).ok(),
+            retention_ms: Some(number(fixed, "metadata.max.retention.ms")).filter(|ms| *ms >= 0),
+            segment_bytes: for_tests.unwrap_or(usual),
+            segment_ms: number(fixed, "metadata.log.segment.ms"),
+        }
+    }
+}
+
+/// A voter as a `VotersRecord` names it.
+#[must_use]
+pub fn voter(id: BrokerId, directory: Uuid, endpoints: &[Endpoint]) -> VotersRecordVoter {
+    let endpoint = |e: &Endpoint| raft::Endpoint { name: e.name.clone(), host: e.host.clone(), port: e.port };
+    VotersRecordVoter {
+        voter_id: id,
+        voter_directory_id: directory,
+        endpoints: endpoints.iter().map(endpoint).collect(),
+        k_raft_version_feature: KRAFT_VERSIONS,
+    }
+}
+
+/// `controller.listener.names`, in capitals as all names of listeners; `CONTROLLER` where it is not set.
+#[must_use]
+pub fn listener_names(fixed: &Properties) -> Vec<String> {
+    let names = fixed.get("controller.listener.names").map_or("CONTROLLER", String::as_str);
+    names.split(',').map(|name| name.trim().to_ascii_uppercase()).filter(|name| !name.is_empty()).collect()
+}
+
+/// Reads `controller.quorum.voters`: `id@host:port,...`
+///
+/// # Errors
+/// One line, which names the part that is wrong.
+pub fn voters(list: &str) -> Result<Vec<(BrokerId, Address)>, String> {
+    let mut voters = Vec::<(BrokerId, Address)>::new();
+    for part in parts(list) {
+        let read = || {
+            let (id, rest) = part.split_once('@')?;
+            Some((BrokerId(id.parse().ok().filter(|id| *id >= 0)?), address(rest)?))
+        };
+        let (id, address) = read().ok_or_else(|| format!("`{part}` is not ID@HOST:PORT, such as `1@localhost:9093`"))?;
+        if voters.iter().any(|(other, _)| *other == id) {
+            return Err(format!("`{part}`: node {id} is listed twice"));
+        }
+        voters.push((id, address));
+    }
+    Ok(voters)
+}
+
+/// Reads `controller.quorum.bootstrap.servers`: `host:port,...`
+///
+/// # Errors
+/// One line, which names the part that is wrong.
+pub fn addresses(list: &str) -> Result<Vec<Address>, String> {
+    parts(list).map(|part| address(part).ok_or_else(|| format!("`{part}` is not HOST:PORT, such as `localhost:9093`"))).collect()
+}
+
+fn parts(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|part| !part.is_empty())
+}
+
+/// Reads `host:port`, with an IPv6 address in brackets.
+#[must_use]
+pub fn address(text: &str) -> Option<Address> {
+    let (host, port) = text.rsplit_once(':')?;
+    let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
+    let port = port.parse().ok().filter(|port| *port > 0)?;
+    if host.is_empty() || host.contains(['/', ' ', '[', ']', '@']) {
+        return None;
+    }
+    Some(Address { host: host.to_owned(), port })
+}

@@ -1,0 +1,280 @@
+//! The settings of tiered storage (KIP-405, KIP-950), and the hidden configs in which the controller records where a topic is in the bucket.
+
+use super::broker::number;
+use super::topic::{flag_of, has_policy, number_of};
+use super::{Layers, Properties};
+use klamm_protocol::id::LeaderEpoch;
+use std::fmt;
+use std::time::Duration;
+
+/// The broker property that names the bucket.
+pub const URL: &str = "remote.log.storage.url";
+/// The topic config that enables tiering.
+pub const ENABLE: &str = "remote.storage.enable";
+/// A hidden topic config: its [`RemoteTopicId`]. A topic is tiered exactly if it has one. As a cluster default, the last one that was issued.
+pub const ID: &str = "klamm.remote.id";
+/// A hidden topic config: its [`Origin`]. A request that creates a topic may set it to [`Origin::Restored`].
+pub const ORIGIN: &str = "klamm.remote.origin";
+/// The value of [`ORIGIN`] in a request that restores a topic which is not tiered. It is not stored.
+pub const RESTORED_UNTIERED: &str = "restored";
+
+/// A hidden cluster default: the generations that the bucket has. An operator may set it to [`TAKE_OVER`].
+pub const GENERATIONS: &str = "klamm.remote.generations";
+/// The value of [`GENERATIONS`] in a request that takes the bucket over. It is not stored.
+pub const TAKE_OVER: &str = "take-over";
+
+/// A hidden config of each broker: the [`checksum`] of its [`URL`], which is itself not shown.
+pub const URL_CHECKSUM: &str = "klamm.remote.url.checksum";
+
+/// The prefix of a hidden cluster default for each closed series. Its value is the last number issued in that series.
+const CLOSED: &str = "klamm.remote.closed.";
+
+/// Kafka's message, for a cluster without a bucket.
+pub const DISABLED: &str = "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage.";
+
+/// Whether only the controller sets this config. `DescribeConfigs` shows it only to a request that names it.
+#[must_use]
+pub fn is_hidden(name: &str) -> bool {
+    [ID, ORIGIN, GENERATIONS, URL_CHECKSUM].contains(&name) || name.starts_with(CLOSED) || name == super::quorum::SKIPPED_OFFSETS
+}
+
+/// Identifies a bucket without revealing its URL.
+#[must_use]
+pub fn checksum(url: &str) -> u32 {
+    crc32c::crc32c(url.trim().trim_end_matches('/').as_bytes())
+}
+
+/// The top folder of one cluster in a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Owner(pub u64);
+
+impl Owner {
+    /// Reads what `Display` wrote.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        u64::from_str_radix(text, 16).ok().map(Self).filter(|owner| owner.to_string() == text)
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// The folder of a tiered topic. Each time that tiering is enabled, the topic gets another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RemoteTopicId {
+    pub owner: Owner,
+    /// Rises within a cluster.
+    pub number: u64,
+    /// Drawn by each active controller. It keeps ids distinct even if the metadata log is rolled back.
+    pub series: u32,
+}
+
+impl RemoteTopicId {
+    /// Reads what `Display` wrote.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (owner, rest) = text.split_once("/topics/")?;
+        let (number, series) = rest.split_once('-')?;
+        let id = Self { owner: Owner::parse(owner)?, number: number.parse().ok()?, series: u32::from_str_radix(series, 16).ok()? };
+        Some(id).filter(|id| id.to_string() == text)
+    }
+
+    /// The id in the configs of a topic, or in the cluster defaults.
+    #[must_use]
+    pub fn of(configs: &Properties) -> Option<Self> {
+        Self::parse(configs.get(ID)?)
+    }
+
+    /// The cluster default that closes its series.
+    pub fn closing_key(self) -> String {
+        format!("{CLOSED}{:08x}", self.series)
+    }
+
+    /// The same topic in a copy of its cluster's folder.
+    #[must_use]
+    pub fn within(self, owner: Owner) -> Self {
+        Self { owner, ..self }
+    }
+
+    /// The cluster that issued it.
+    #[must_use]
+    pub fn owner(self) -> Owner {
+        self.owner
+    }
+}
+
+impl fmt::Display for RemoteTopicId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/topics/{}-{:08x}", self.owner, self.number, self.series)
+    }
+}
+
+/// How a topic came to be tiered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// It was created so.
+    Created,
+    /// It existed before, so its log may start above 0 without a manifest.
+    Altered {
+        /// The checksum of the bucket's URL at that time. In any other bucket, a missing manifest means that the URL is wrong.
+        bucket: u32,
+    },
+    /// Its first `partitions` have no leader until their manifests are copied from `source`.
+    Restored {
+        /// The topic of the lost cluster.
+        source: RemoteTopicId,
+        /// How many partitions that had.
+        partitions: i32,
+        /// Their first leader epoch, above all that `source` has.
+        leader_epoch: LeaderEpoch,
+    },
+}
+
+impl Origin {
+    /// Reads what `Display` wrote.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.split(',').collect::<Vec<_>>()[..] {
+            ["created"] => Some(Self::Created),
+            ["altered", bucket] => Some(Self::Altered { bucket: u32::from_str_radix(bucket, 16).ok()? }),
+            ["restored", source, partitions, epoch] => Some(Self::Restored {
+                source: RemoteTopicId::parse(source)?,
+                partitions: partitions.parse().ok()?,
+                // The epochs must have room to rise.
+                leader_epoch: LeaderEpoch(epoch.parse().ok().filter(|epoch| (0..i32::MAX / 2).contains(epoch))?),
+            }),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Created => f.write_str("created"),
+            Self::Altered { bucket } => write!(f, "altered,{bucket:08x}"),
+            Self::Restored { source, partitions, leader_epoch } => write!(f, "restored,{source},{partitions},{leader_epoch}"),
+        }
+    }
+}
+
+/// The settings of a tiered topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TieredTopic {
+    pub id: RemoteTopicId,
+    pub origin: Origin,
+    pub is_copy_disabled: bool,
+    /// Its local limits are the total ones, so each replica should have all records.
+    pub keeps_all_locally: bool,
+    /// `None` is without limit.
+    pub local_retention_ms: Option<i64>,
+    pub local_retention_bytes: Option<u64>,
+}
+
+impl TieredTopic {
+    /// `None` unless the topic with the configs `own` is tiered.
+    pub fn new(own: &Properties, layers: Layers<'_>) -> Option<Self> {
+        let local = |(local, total)| Some(local_limit(local, total, own, layers)).filter(|limit| *limit >= 0);
+        Some(Self {
+            id: RemoteTopicId::of(own)?,
+            origin: own.get(ORIGIN).and_then(|text| Origin::parse(text)).unwrap_or(Origin::Created),
+            is_copy_disabled: flag_of(COPY_DISABLE, own, layers),
+            keeps_all_locally: [BY_SIZE, BY_TIME]
+                .iter()
+                .all(|(local, total)| local_limit(local, total, own, layers) == number_of(total, own, layers)),
+            local_retention_ms: local(BY_TIME),
+            local_retention_bytes: local(BY_SIZE).map(i64::unsigned_abs),
+        })
+    }
+}
+
+const COPY_DISABLE: &str = "remote.log.copy.disable";
+const BY_TIME: (&str, &str) = ("local.retention.ms", "retention.ms");
+const BY_SIZE: (&str, &str) = ("local.retention.bytes", "retention.bytes");
+/// A local limit that equals the total one.
+const INHERITED: i64 = -2;
+
+fn local_limit(local: &str, total: &str, own: &Properties, layers: Layers<'_>) -> i64 {
+    Some(number_of(local, own, layers)).filter(|limit| *limit != INHERITED).unwrap_or_else(|| number_of(total, own, layers))
+}
+
+/// Whether a topic with these configs asks for tiering.
+pub fn is_enabled(own: &Properties, layers: Layers<'_>) -> bool {
+    flag_of(ENABLE, own, layers)
+}
+
+/// Checks how the tiering configs of a topic fit its others. The rules are those of Kafka's `LogConfig`.
+///
+/// `stored` are the configs that the topic has been tiered with. A rule does not apply if its configs are still the same.
+pub fn validate(was_tiered: bool, stored: Option<&Properties>, own: &Properties, layers: Layers<'_>) -> Result<(), String> {
+    let is_changed = |name: &str| stored.is_none_or(|stored| stored.get(name) != own.get(name));
+    if !is_enabled(own, layers) {
+        if was_tiered && !flag_of("remote.log.delete.on.disable", own, layers) {
+            return Err(
+                "It is invalid to disable remote storage without deleting remote data. To keep that data readable and only stop uploads, \
+                        set remote.log.copy.disable=true. To delete it, also set remote.log.delete.on.disable=true."
+                    .to_owned(),
+            );
+        }
+        return Ok(());
+    }
+    if is_changed("cleanup.policy") && has_policy("compact", own, layers) {
+        return Err("A compacted topic cannot be tiered: cleanup.policy must be delete, or empty.".to_owned());
+    }
+    for (name, total_name) in [BY_SIZE, BY_TIME] {
+        let (local, total) = (local_limit(name, total_name, own, layers), number_of(total_name, own, layers));
+        let is_limit_changed = is_changed(name) || is_changed(total_name);
+        if is_limit_changed && total >= 0 && !(0..=total).contains(&local) {
+            return Err(format!("Invalid value {local} for configuration {name}: Value must not exceed {total_name} ({total})"));
+        }
+        if (is_limit_changed || is_changed(COPY_DISABLE)) && local != total && flag_of(COPY_DISABLE, own, layers) {
+            return Err(format!(
+                "With {COPY_DISABLE}=true, {name} must be -2 or equal to {total_name}, because no more records are uploaded."
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// A broker's static settings.
+#[derive(Clone, Copy, Debug)]
+pub struct RemoteConfig {
+    pub segment_bytes: u64,
+    pub(crate) upload_buffer_bytes: u64,
+    pub cache_bytes: u64,
+    pub upload_interval: Duration,
+    pub task_interval: Duration,
+    pub orphan_interval: Duration,
+    pub backoff: Duration,
+    pub backoff_max: Duration,
+}
+
+impl RemoteConfig {
+    pub fn new(fixed: &Properties) -> Self {
+        let size = |name| number(fixed, name).unsigned_abs();
+        let time = |name| Duration::from_millis(size(name));
+        Self {
+            segment_bytes: size("remote.log.segment.bytes"),
+            upload_buffer_bytes: size("remote.log.upload.buffer.bytes"),
+            cache_bytes: size("remote.log.cache.bytes"),
+            upload_interval: time("remote.log.upload.interval.ms"),
+            task_interval: time("remote.log.manager.task.interval.ms"),
+            orphan_interval: time("remote.log.orphan.check.interval.ms"),
+            backoff: time("remote.log.manager.task.retry.backoff.ms"),
+            backoff_max: time("remote.log.manager.task.retry.backoff.max.ms"),
+        }
+    }
+
+    /// The most bytes that uploads may have in transit.
+    pub fn window_max(&self) -> u64 {
+        self.upload_buffer_bytes.max(self.segment_bytes)
+    }
+
+    /// At most a consumer's default `max.partition.fetch.bytes`, so that one fetch takes a whole block.
+    pub fn block_bytes(&self) -> u64 {
+        (self.segment_bytes / 8).min(1 << 20)
+    }
+}

@@ -1,0 +1,162 @@
+//! Bounds the memory of groups. Every member and offset has an estimated size; a request that would grow the total beyond its limit is refused.
+//!
+//! Requests that do not grow the state always pass, so groups that exceed a limit (because it was lowered, or after a failover) keep working.
+//! Sizes include the group id once per record that would be written, which also bounds the tombstones that deleting a group writes.
+
+use super::consumer::Refused;
+use super::pending::pending_bytes;
+use super::records::Event;
+use super::shard::Shard;
+use super::{Coordinator, Slot};
+use crate::groups::decision::Decision;
+use klamm_config::limits::{Limit, Limits, share_of_new};
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::time::Now;
+
+/// Estimated memory of a group without members and offsets.
+pub(super) const GROUP_BYTES: usize = 1024;
+/// Of a member, without its strings and metadata.
+pub(super) const MEMBER_BYTES: usize = 2048;
+/// Of an entry in a set or map: a subscribed topic, a protocol, a pending member id, an assigned partition.
+pub(super) const ENTRY_BYTES: usize = 64;
+/// Of a committed offset, without its strings.
+pub(super) const OFFSET_BYTES: usize = 160;
+/// Of the map that holds a group's offsets for one topic.
+pub(super) const TOPIC_BYTES: usize = 1024;
+
+/// By how many bytes a request grows one group.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Growth {
+    Members(usize),
+    /// Assignments of members that were admitted.
+    Assignments(usize),
+    Offsets(usize),
+}
+
+impl Growth {
+    /// Adds bytes that belong to members.
+    pub(super) fn with_members(self, more: usize) -> Self {
+        let (Self::Members(bytes) | Self::Assignments(bytes) | Self::Offsets(bytes)) = self;
+        if more == 0 { self } else { Self::Members(bytes + more) }
+    }
+}
+
+/// The limit that a request would exceed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Full {
+    key: &'static str,
+    limit: usize,
+}
+
+impl std::fmt::Display for Full {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} ({}) reached", self.key, self.limit)
+    }
+}
+
+impl From<Full> for Refused {
+    fn from(full: Full) -> Self {
+        Self::new(ErrorCode::GROUP_MAX_SIZE_REACHED, format!("The group cannot be created or grow: {full}."))
+    }
+}
+
+/// How many more bytes of stored state one response may copy. It lasts for any request that names nothing twice.
+pub(super) struct Allowance(usize);
+
+impl Allowance {
+    /// # Errors
+    /// `INVALID_REQUEST` when it is used up.
+    pub(super) fn take(&mut self, bytes: usize) -> Result<(), ErrorCode> {
+        self.0 = self.0.checked_sub(bytes).ok_or(ErrorCode::INVALID_REQUEST)?;
+        Ok(())
+    }
+}
+
+impl Coordinator {
+    /// Whether `group`, which need not exist yet, may grow.
+    pub(super) fn room_for(&self, at: PartitionIndex, group: &str, growth: Growth) -> Result<(), Full> {
+        let (Growth::Members(more) | Growth::Assignments(more) | Growth::Offsets(more)) = growth;
+        if more == 0 {
+            return Ok(());
+        }
+        let kept = self.kept(at, group);
+        let own = kept.map_or(0, |kept| match growth {
+            Growth::Members(_) | Growth::Assignments(_) => kept.group.bytes(group),
+            Growth::Offsets(_) => kept.offsets.bytes(group),
+        });
+        self.check_limit(Limit::GroupBytes, own + more)?;
+        let (groups, bytes) = self.usage();
+        if kept.is_none() {
+            self.check_limit(Limit::Groups, groups + 1)?;
+        }
+        // A flood of new groups leaves room for existing ones to grow, and members that were admitted still get their partitions.
+        let limit = self.limits.get(Limit::GroupCoordinatorBytes);
+        let usable = match growth {
+            _ if kept.is_none() => share_of_new(limit),
+            Growth::Members(_) | Growth::Offsets(_) => limit - limit / 8,
+            Growth::Assignments(_) => limit,
+        };
+        if bytes + more > usable { Err(Full { key: Limit::GroupCoordinatorBytes.key(), limit }) } else { Ok(()) }
+    }
+
+    /// Whether these offsets may be held until their transaction ends.
+    pub(super) fn room_for_pending(&self, events: &[Event]) -> Result<(), Full> {
+        let bytes = |event: &Event| match event {
+            Event::Offset { group, topic, value: Some(value), .. } => pending_bytes(group, topic) + value.metadata.len(),
+            Event::Offset { .. } | Event::Group { .. } | Event::Consumer { .. } => 0,
+        };
+        self.check_limit(Limit::GroupCoordinatorBytes, self.usage().1 + events.iter().map(bytes).sum::<usize>())
+    }
+
+    fn check_limit(&self, limit: Limit, needed: usize) -> Result<(), Full> {
+        if needed > self.limits.get(limit) { Err(Full { key: limit.key(), limit: self.limits.get(limit) }) } else { Ok(()) }
+    }
+
+    pub fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
+    pub fn set_offsets_retention(&mut self, retention: std::time::Duration) {
+        self.config.retention = retention;
+    }
+
+    /// What each loaded shard uses of the limits.
+    pub fn used(&self) -> impl Iterator<Item = (Limit, usize)> {
+        self.slots.values().filter_map(|slot| if let Slot::Active(shard) = slot { Some(used_by(shard)) } else { None }).flatten()
+    }
+
+    /// As [`Self::room_for`], and logs a refusal.
+    pub(super) fn admit(&mut self, now: Now, at: PartitionIndex, group: &str, growth: Growth) -> Result<(), Full> {
+        self.room_for(at, group, growth).inspect_err(|full| self.warn_of(now, group, *full))
+    }
+
+    pub(super) fn warn_of(&mut self, now: Now, group: &str, full: Full) {
+        if self.warnings.allows(now.at) {
+            let group = &group[..group.floor_char_boundary(256)];
+            let text = format!("rejecting new members or offsets of group {group:?}: {full}; delete unused groups or raise the limit");
+            self.decisions.push_back(Decision::Warn(text));
+        }
+    }
+
+    /// For one response: the stored state of each of these groups once, and some more for groups or partitions that are named repeatedly.
+    pub(super) fn allowance<'a>(&self, groups: impl Iterator<Item = &'a String>) -> Allowance {
+        let bytes = |id: &String| self.kept(self.ready(id).ok()?, id).map(|kept| kept.group.bytes(id) + kept.offsets.bytes(id));
+        Allowance(groups.collect::<SortedSet<_>>().into_iter().filter_map(bytes).sum::<usize>() + (1 << 20))
+    }
+
+    /// The number of groups and their estimated bytes.
+    pub(super) fn usage(&self) -> (usize, usize) {
+        self.slots.values().fold((0, 0), |(groups, bytes), slot| match slot {
+            Slot::Active(shard) => (groups + shard.groups.len(), bytes + shard.bytes()),
+            Slot::Loading(_) => (groups, bytes),
+        })
+    }
+}
+
+/// What a shard uses of the limits. It reads the size of each group, but no members or offsets.
+pub(super) fn used_by(shard: &Shard) -> [(Limit, usize); 3] {
+    let largest = shard.groups.iter().map(|(id, kept)| kept.group.bytes(id).max(kept.offsets.bytes(id))).max().unwrap_or(0);
+    [(Limit::Groups, shard.groups.len()), (Limit::GroupCoordinatorBytes, shard.bytes()), (Limit::GroupBytes, largest)]
+}

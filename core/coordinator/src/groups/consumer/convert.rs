@@ -1,0 +1,144 @@
+//! A group that goes from one protocol to the other while its members live (KIP-848, online migration). Source: Kafka's `fromClassicGroup` and
+//! `fromConsumerGroup`. Pure, and decides nothing: who may convert a group is decided in `mixed.rs`.
+
+use super::assign::metadata_hash;
+use super::heartbeat::removal;
+use super::member::{Classic, Current, Holding, Member, Parts, Progress, Subscription, parts};
+use super::{Change, Epoch, Group};
+use crate::groups::Topics;
+use crate::groups::group::{CONSUMER, Group as ClassicGroup, Member as ClassicMember, MemberId, Snapshot, SnapshotMember};
+use bytes::{Buf as _, Bytes};
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::records::consumer::{ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition};
+use std::collections::BTreeSet;
+
+/// The records of a consumer group that is as this classic one, whose generation is complete. `None` where its members' metadata cannot be read,
+/// or two members have the same partition.
+#[must_use]
+pub(crate) fn from_classic(group: &ClassicGroup, topics: &dyn Topics) -> Option<Vec<Change>> {
+    let epoch = group.generation();
+    let mut members: Vec<(MemberId, Subscription, Parts, Parts)> = Vec::new();
+    for (id, member) in group.members().iter() {
+        let said = ConsumerProtocolSubscription::decode(member.metadata(group.protocol())).ok()?;
+        let owned = by_id(&said.owned_partitions, topics);
+        members.push((id.clone(), subscription(member, said), assigned(member, topics)?, owned));
+    }
+    // What a cooperative member had when it joined, and was given no more, it may have still: until it joins again without it.
+    let mut taken: SortedSet<(Uuid, PartitionIndex)> = members.iter().flat_map(|(_, _, assigned, _)| flat(assigned)).collect();
+    // Kafka could not load such records, nor any other group of their partition.
+    if taken.len() < members.iter().map(|(_, _, assigned, _)| flat(assigned).count()).sum() {
+        return None;
+    }
+    let wanted: SortedSet<&str> = members.iter().flat_map(|(_, subscription, ..)| subscription.topics.iter().map(String::as_str)).collect();
+    let mut changes =
+        vec![Change::Epoch(Some(Epoch { epoch, metadata_hash: metadata_hash(wanted, topics) })), Change::AssignmentEpoch(Some(epoch))];
+    for (id, subscription, parts, owned) in members {
+        let hold = |parts: Vec<(Uuid, PartitionIndex)>| {
+            let mut holding = Holding::new();
+            for (topic, index) in parts {
+                holding.entry(topic).or_default().insert(index, epoch);
+            }
+            holding
+        };
+        let revoking = hold(flat(&owned).filter(|part| taken.insert(*part)).collect());
+        let progress = if revoking.is_empty() { Progress::Stable } else { Progress::Unrevoked };
+        let assigned = hold(flat(&parts).collect());
+        changes.push(Change::Member(id.clone(), Some(subscription)));
+        changes.push(Change::Target(id.clone(), Some(parts)));
+        changes.push(Change::Current(id, Some(Current { epoch, previous: epoch, progress, assigned, revoking })));
+    }
+    Some(changes)
+}
+
+fn flat(parts: &Parts) -> impl Iterator<Item = (Uuid, PartitionIndex)> + '_ {
+    parts.iter().flat_map(|(topic, indexes)| indexes.iter().map(|index| (*topic, *index)))
+}
+
+fn subscription(member: &ClassicMember, said: ConsumerProtocolSubscription) -> Subscription {
+    let ms = |duration: std::time::Duration| i32::try_from(duration.as_millis()).unwrap_or(i32::MAX);
+    Subscription {
+        instance: member.instance.clone(),
+        rack: said.rack_id,
+        client: member.client.clone(),
+        topics: said.topics.into_iter().collect(),
+        regex: None,
+        rebalance_ms: ms(member.rebalance),
+        assignor: None,
+        classic: Some(Classic { session_ms: ms(member.session), protocols: member.protocols.clone() }),
+    }
+}
+
+fn assigned(member: &ClassicMember, topics: &dyn Topics) -> Option<Parts> {
+    // Whom the leader gave nothing may have nothing to read.
+    if member.assignment.is_empty() {
+        return Some(Parts::new());
+    }
+    ConsumerProtocolAssignment::decode(member.assignment.clone()).ok().map(|assignment| by_id(&assignment.assigned_partitions, topics))
+}
+
+/// Partitions by the ids that their topics have now; of those that are gone nobody holds anything.
+#[must_use]
+pub fn by_id(named: &[TopicPartition], topics: &dyn Topics) -> Parts {
+    let mut parts = Parts::new();
+    for topic in named.iter().filter(|topic| !topic.partitions.is_empty()) {
+        if let Some((id, _)) = topics.by_name(&topic.topic) {
+            parts.entry(id).or_default().extend(topic.partitions.iter().copied());
+        }
+    }
+    parts
+}
+
+/// What a classic member is told to read, in the version that it speaks itself.
+#[must_use]
+pub fn assignment(parts: &Parts, classic: &Classic, topics: &dyn Topics) -> Bytes {
+    let version = classic.protocols.first().and_then(|protocol| protocol.metadata.clone().try_get_i16().ok()).unwrap_or(0);
+    let named = |(id, indexes): (&_, &BTreeSet<PartitionIndex>)| {
+        let (name, _) = topics.by_id(*id)?;
+        Some(TopicPartition { topic: name.to_owned(), partitions: indexes.iter().copied().collect() })
+    };
+    ConsumerProtocolAssignment { assigned_partitions: parts.iter().filter_map(named).collect(), user_data: None }
+        .encode(version.clamp(0, 3))
+}
+
+impl Group {
+    /// The classic group that this one is without members of the newer protocol. `None` where it has some, or where its members have no protocol in common.
+    #[must_use]
+    pub(crate) fn to_classic(&self, now: Timestamp, topics: &dyn Topics) -> Option<Snapshot> {
+        let brought = |member: &Member| member.subscription.classic.clone();
+        let classics: Vec<Classic> = self.members.values().map(brought).collect::<Option<_>>()?;
+        let knows = |classic: &Classic, name: &str| classic.protocols.iter().any(|protocol| protocol.name == name);
+        let protocol = classics.first()?.protocols.iter().find(|protocol| classics.iter().all(|classic| knows(classic, &protocol.name)))?;
+        let member = |((id, member), classic): ((&MemberId, &Member), &Classic)| SnapshotMember {
+            id: id.to_string(),
+            instance: member.subscription.instance.clone(),
+            client: member.subscription.client.clone(),
+            rebalance_ms: member.subscription.rebalance_ms,
+            session_ms: classic.session_ms,
+            subscription: classic
+                .protocols
+                .iter()
+                .find(|one| one.name == protocol.name)
+                .map(|one| one.metadata.clone())
+                .unwrap_or_default(),
+            assignment: assignment(&parts(&member.current.assigned), classic, topics),
+        };
+        Some(Snapshot {
+            protocol_type: CONSUMER.to_owned(),
+            generation: self.epoch.epoch,
+            protocol: Some(protocol.name.clone()),
+            leader: self.members.keys().next().map(ToString::to_string),
+            since: now,
+            members: self.members.iter().zip(&classics).map(member).collect(),
+        })
+    }
+
+    /// The records that end it with all its members.
+    #[must_use]
+    pub fn end(&self) -> Vec<Change> {
+        let mut changes: Vec<Change> = self.members.keys().flat_map(removal).collect();
+        changes.extend(self.tombstones().into_iter().filter(|change| !matches!(change, Change::Target(..))));
+        changes
+    }
+}

@@ -1,0 +1,59 @@
+//! The appends of a coordinator's shard that the high watermark has not passed yet.
+
+use klamm_protocol::id::Offset;
+use std::collections::VecDeque;
+
+/// The number of an append within one life of a shard, from 1. Safe when the high watermark has passed that append.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Mark(pub u64);
+
+impl Mark {
+    /// What was in the log when the shard was loaded.
+    pub(crate) const LOADED: Self = Self(0);
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Flights {
+    planned: Mark,
+    /// Each append with its end offset, which is unknown until the log has placed it.
+    flights: VecDeque<(Mark, Option<Offset>)>,
+    high: Offset,
+}
+
+impl Flights {
+    /// Whether the append is below the high watermark.
+    pub(crate) fn is_safe(&self, mark: Mark) -> bool {
+        self.flights.front().is_none_or(|(first, _)| mark < *first)
+    }
+
+    /// Numbers the next append.
+    pub(crate) fn plan(&mut self) -> Mark {
+        self.planned = Mark(self.planned.0 + 1);
+        self.flights.push_back((self.planned, None));
+        self.planned
+    }
+
+    /// What was loaded is safe when the high watermark reaches `end`.
+    pub(crate) fn loaded_up_to(&mut self, end: Offset) {
+        assert!(self.flights.is_empty(), "nothing is planned while the shard loads");
+        self.flights.push_back((Mark::LOADED, Some(end)));
+        self.land();
+    }
+
+    /// The log has placed the append: it ends at `end`.
+    pub(crate) fn placed(&mut self, mark: Mark, end: Offset) {
+        let flight = self.flights.iter_mut().rfind(|(planned, _)| *planned == mark);
+        flight.expect("a planned append is in flight").1 = Some(end);
+        self.land();
+    }
+
+    /// The high watermark has moved.
+    pub(crate) fn reached(&mut self, high: Offset) {
+        self.high = self.high.max(high);
+        self.land();
+    }
+
+    fn land(&mut self) {
+        while self.flights.pop_front_if(|(_, end)| end.is_some_and(|end| end <= self.high)).is_some() {}
+    }
+}

@@ -1,0 +1,326 @@
+//! The life of a shard: elected, loaded, told how far its records are safe, looked at when something is due, lost. Never answers a request itself.
+
+use super::consumers::tombstones;
+use super::held::Body;
+use super::kept::{AnyGroup, Kept};
+use super::records::{self, Event};
+use super::shard::Shard;
+use super::{Coordinator, Due, Mark, Slot, Topics, share, streams};
+use crate::groups::decision::Decision;
+use klamm_config::limits::Limit;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
+use klamm_protocol::time::{Now, Timestamp};
+use klamm_protocol::wire::Malformed;
+use klamm_protocol::wire::batch::{Batch, BatchHeader};
+use klamm_protocol::wire::record::{Payload, Records};
+use klamm_protocol::wire::records::marker::Marker;
+use klamm_protocol::{mutant, probe};
+use std::time::Duration;
+
+/// Bytes that one batch's records may take when they are read back. What was written here is not compressed.
+const BATCH_BYTES_MAX: usize = 256 << 20;
+
+/// A look for expired offsets reads every group.
+const RETENTION_CHECK_MIN: Duration = Duration::from_millis(100);
+
+/// Records of one append, where there may be many.
+const EVENTS_MAX: usize = 1000;
+
+/// A shard whose records are being read.
+#[derive(Clone, Debug)]
+pub(super) struct Loading {
+    run: u64,
+    end: Offset,
+    shard: Box<Shard>,
+    /// Topics that were deleted meanwhile.
+    deleted: Vec<(String, Uuid)>,
+    /// Records that could not be read.
+    broken: u64,
+}
+
+/// The groups that records of `__consumer_offsets` rebuild: for whoever compares a log with what is left of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rebuilt(SortedMap<String, Kept>);
+
+impl Rebuilt {
+    /// By these batches, in order. A group of which nothing is known but its name counts for none: a compacted log has forgotten it.
+    #[must_use]
+    pub fn of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Self {
+        let mut loading = Loading::new(0, Offset::ZERO);
+        batches.into_iter().for_each(|batch| loading.replay(batch));
+        let mut groups = loading.shard.groups;
+        groups.retain(|_, kept| *kept != Kept::new(Timestamp::NONE));
+        Self(groups)
+    }
+}
+
+impl Coordinator {
+    /// What a shard with these batches would use of the limits.
+    pub fn used_by_log(batches: impl Iterator<Item = Batch>) -> [(Limit, usize); 3] {
+        let mut loading = Loading::new(0, Offset::ZERO);
+        batches.for_each(|batch| loading.replay(&batch));
+        super::capacity::used_by(&loading.shard)
+    }
+
+    /// This broker leads a partition of `__consumer_offsets` now: its log lies in `start..end`, and is safe up to `high`.
+    pub fn elected(&mut self, now: Now, partition: PartitionIndex, start: Offset, end: Offset, high: Offset) {
+        self.lost(partition);
+        self.next_run += 1;
+        let mut loading = Loading::new(self.next_run, end);
+        loading.shard.flights.reached(high);
+        self.load(now, partition, loading, start);
+    }
+
+    fn load(&mut self, now: Now, partition: PartitionIndex, loading: Loading, from: Offset) {
+        if from >= loading.end {
+            return self.activate(now, partition, loading);
+        }
+        self.decisions.push_back(Decision::Load { partition, run: loading.run, from, until: loading.end });
+        self.slots.insert(partition, Slot::Loading(loading));
+    }
+
+    /// Whether records of that partition are being read: until the last one is, none may go.
+    #[must_use]
+    pub fn is_loading(&self, partition: PartitionIndex) -> bool {
+        matches!(self.slots.get(&partition), Some(Slot::Loading(_)))
+    }
+
+    /// Whether that partition is served, or is about to be.
+    #[must_use]
+    pub fn has(&self, partition: PartitionIndex) -> bool {
+        self.slots.contains_key(&partition)
+    }
+
+    /// Some batches were read, or none where nothing is left.
+    pub fn loaded(&mut self, now: Now, partition: PartitionIndex, run: u64, batches: &[Batch]) {
+        let Some(Slot::Loading(loading)) = self.slots.get_mut(&partition) else { return };
+        if loading.run != run {
+            return;
+        }
+        for batch in batches {
+            loading.replay(batch);
+        }
+        let next = batches.last().map_or(loading.end, |batch| batch.header().next_offset());
+        let Some(Slot::Loading(loading)) = self.slots.remove(&partition) else { unreachable!("looked at above") };
+        self.load(now, partition, loading, next);
+    }
+
+    /// Some batches could not be read, so that the partition is not served. Whether that is news.
+    pub fn not_loaded(&mut self, partition: PartitionIndex, run: u64) -> bool {
+        let is_it = matches!(self.slots.get(&partition), Some(Slot::Loading(loading)) if loading.run == run);
+        if is_it {
+            self.slots.remove(&partition);
+        }
+        is_it
+    }
+
+    /// The log is read to its end: sessions begin, and requests are answered.
+    fn activate(&mut self, now: Now, partition: PartitionIndex, loading: Loading) {
+        let Loading { end, mut shard, deleted, broken, .. } = loading;
+        if broken > 0 {
+            self.decisions.push_back(Decision::Warn(format!("skipping {broken} unreadable records in __consumer_offsets-{partition}")));
+        }
+        shard.flights.loaded_up_to(end);
+        shard.next_expiry = now.at.after(self.config.retention_check);
+        self.timers.insert((shard.next_expiry, Due::Expiry(partition)));
+        let groups: Vec<String> = shard.groups.keys().cloned().collect();
+        self.slots.insert(partition, Slot::Active(shard));
+        for group in groups {
+            self.resume(now, partition, &group);
+        }
+        for (topic, id) in deleted {
+            self.forget_topic(now, partition, &topic, id);
+        }
+    }
+
+    fn resume(&mut self, now: Now, partition: PartitionIndex, group: &str) {
+        let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else { return };
+        match shard.groups.get_mut(group).map(|kept| &mut kept.group) {
+            Some(AnyGroup::Consumer(consumers)) => consumers.on_loaded(now.at, &self.config, |_| true),
+            Some(AnyGroup::Share(share)) => share.members.resume_sessions(now.at, self.share.longest_session()),
+            Some(AnyGroup::Streams(streams)) => streams.on_loaded(now.at, &self.config),
+            Some(AnyGroup::Classic(_)) | None => return self.on_group(now, partition, group, |group, turn| group.resume(turn)),
+        }
+        self.schedule(partition, group);
+    }
+
+    /// The append that `mark` names is in the log, and ends at `end`.
+    pub fn placed(&mut self, partition: PartitionIndex, mark: Mark, end: Offset) {
+        if let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) {
+            shard.flights.placed(mark, end);
+            self.release(partition);
+        }
+    }
+
+    /// The high watermark has moved.
+    pub fn high(&mut self, partition: PartitionIndex, high: Offset) {
+        match self.slots.get_mut(&partition) {
+            Some(Slot::Active(shard)) => {
+                shard.flights.reached(high);
+                self.release(partition);
+            }
+            Some(Slot::Loading(loading)) => loading.shard.flights.reached(high),
+            None => {}
+        }
+    }
+
+    fn release(&mut self, partition: PartitionIndex) {
+        for held in self.shard_mut(partition).released() {
+            self.met(held, partition);
+        }
+        self.release_share_tasks(partition);
+    }
+
+    /// The leadership has ended, or an append is lost: what was computed from it is void. Everybody who waits looks for the coordinator again.
+    pub fn lost(&mut self, partition: PartitionIndex) {
+        // What is planned and not appended yet was planned against a state that is gone.
+        self.decisions.retain(|decision| !matches!(decision, Decision::Append { partition: of, .. } if *of == partition));
+        let Some(Slot::Active(shard)) = self.slots.remove(&partition) else { return };
+        probe!("a coordinator's shard was dropped");
+        self.timers.remove(&(shard.next_expiry, Due::Expiry(partition)));
+        for (group, kept) in &shard.groups {
+            if let Some(due) = kept.due {
+                self.timers.remove(&(due, Due::Group(partition, group.clone())));
+            }
+            for (token, answer) in kept.group.waiting() {
+                self.reply(token, Body::member(answer).into());
+            }
+        }
+        for (_, held) in &shard.waits {
+            self.spoil(*held, ErrorCode::NOT_COORDINATOR);
+        }
+        self.fail_share_operations(partition);
+    }
+
+    /// Does what is due.
+    pub fn tick(&mut self, now: Now, topics: &dyn Topics) {
+        while let Some((at, _)) = self.timers.first()
+            && *at <= now.at
+        {
+            let (at, due) = self.timers.pop_first().expect("looked at above");
+            match due {
+                Due::Group(partition, group) => {
+                    // A group that was deleted, or took another protocol, leaves its timer behind, be it for longer than its shard is here.
+                    let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else { continue };
+                    let Some(kept) = shard.groups.get_mut(&group).filter(|kept| kept.due == Some(at)) else { continue };
+                    kept.due = None;
+                    match kept.group {
+                        AnyGroup::Classic(_) => self.on_group(now, partition, &group, |group, turn| group.tick(turn)),
+                        AnyGroup::Consumer(_) => self.remove_overdue(now, partition, &group, topics),
+                        AnyGroup::Share(_) => self.expire_share_members(now, partition, &group, topics),
+                        AnyGroup::Streams(_) => self.expire_streams_members(now, partition, &group, topics),
+                    }
+                }
+                Due::Expiry(partition) => self.expire(now, partition),
+                Due::Held(held) => self.timed_out(held),
+                Due::ShareOperation(group) => self.fail_share_operation(group, ErrorCode::COORDINATOR_NOT_AVAILABLE),
+            }
+        }
+    }
+
+    pub fn set_uncertainty(&mut self, ms: i64) {
+        self.uncertainty_ms = ms;
+    }
+
+    /// Offsets that nobody can want go, and groups that have neither members nor offsets.
+    fn expire(&mut self, now: Now, partition: PartitionIndex) {
+        let (mut events, mut pause) = (Vec::new(), self.config.retention_check.max(RETENTION_CHECK_MIN));
+        self.shard_mut(partition).groups.values_mut().for_each(|kept| kept.looked_at(now.wall));
+        let earliest = Timestamp(now.wall.0.saturating_sub(self.uncertainty_ms));
+        let (Shard { groups, pending, .. }, mut streams_groups) = (self.shard(partition), Vec::new());
+        for (group, kept) in groups {
+            let mut expired = kept.offsets.expired(&kept.group, kept.offsets_age(), self.config.retention, earliest);
+            // The tombstone would also delete the pending offset.
+            expired.retain(|(topic, partition)| !pending.contains(group, topic, *partition));
+            let all_gone = expired.len() == kept.offsets.len() && pending.of_group(group).next().is_none();
+            let tombstone = |(topic, partition)| Event::Offset { group: group.clone(), topic, partition, value: None };
+            events.extend(expired.into_iter().map(tombstone));
+            if all_gone && kept.group.is_idle() {
+                probe!("a group that nobody needs was deleted");
+                events.extend(tombstones(group, kept));
+                streams_groups.extend(kept.streams().map(|_| group.clone()));
+            }
+            // Many groups may expire together. Requests are served between the steps.
+            if events.len() + streams_groups.len() >= EVENTS_MAX {
+                pause = RETENTION_CHECK_MIN;
+                break;
+            }
+        }
+        for events in events.chunks(EVENTS_MAX) {
+            self.write(now, partition, events);
+        }
+        streams_groups.iter().for_each(|group| self.delete_if_streams_group(now, partition, group));
+        let next = now.at.after(pause);
+        self.shard_mut(partition).next_expiry = next;
+        self.timers.insert((next, Due::Expiry(partition)));
+    }
+
+    /// A topic is gone: so are all offsets of it.
+    pub fn topic_deleted(&mut self, now: Now, topic: &str, id: Uuid) {
+        for partition in self.slots.keys().copied().collect::<Vec<_>>() {
+            self.forget_topic(now, partition, topic, id);
+        }
+    }
+
+    /// One of the same name may have been made since, and have offsets already.
+    fn forget_topic(&mut self, now: Now, partition: PartitionIndex, topic: &str, id: Uuid) {
+        let shard = match self.slots.get_mut(&partition) {
+            Some(Slot::Active(shard)) => shard,
+            Some(Slot::Loading(loading)) => return loading.deleted.push((topic.to_owned(), id)),
+            None => return,
+        };
+        let mut events = Vec::new();
+        for (group, partition) in shard.pending.of_topic(topic, id) {
+            // A committed offset gets its tombstone below, unless it belongs to a newer topic and must stay.
+            if shard.groups.get(group).is_none_or(|kept| kept.offsets.get(topic, partition).is_none()) {
+                events.push(Event::Offset { group: group.to_owned(), topic: topic.to_owned(), partition, value: None });
+            }
+        }
+        for (group, kept) in &shard.groups {
+            for partition in kept.offsets.partitions_of(topic, id) {
+                events.push(Event::Offset { group: group.clone(), topic: topic.to_owned(), partition, value: None });
+            }
+        }
+        for events in events.chunks(EVENTS_MAX) {
+            self.write(now, partition, events);
+        }
+    }
+}
+
+impl Loading {
+    fn new(run: u64, end: Offset) -> Self {
+        Self { run, end, shard: Box::default(), deleted: Vec::new(), broken: 0 }
+    }
+
+    fn replay(&mut self, batch: &Batch) {
+        let header = batch.header();
+        if header.is_control() {
+            return Marker::of(batch)
+                .into_iter()
+                .for_each(|marker| self.shard.end_transaction(marker.producer, marker.is_commit, Mark::LOADED));
+        }
+        let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else { return self.broken += 1 };
+        for record in records {
+            if !record.is_ok_and(|record| self.replay_record(header, &record.payload).is_ok()) {
+                self.broken += 1;
+            }
+        }
+    }
+
+    fn replay_record(&mut self, header: &BatchHeader, payload: &Payload) -> Result<(), Malformed> {
+        if let Some((group, change)) = share::records::decode(payload)? {
+            self.shard.replay_share(&group, &[change], Mark::LOADED);
+        } else if let Some((group, change)) = streams::records::decode(payload)? {
+            self.shard.replay_streams(&group, &[change], Mark::LOADED);
+        }
+        match records::decode(payload)? {
+            Some(event) if header.is_transactional() => self.shard.add_pending(header.producer_id, event, Mark::LOADED),
+            Some(Event::Offset { value: None, .. }) if mutant!(OffsetTombstoneUnloaded) => {}
+            Some(event) => self.shard.replay_loaded(&event),
+            None => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,370 @@
+//! The group coordinator: groups and their offsets, as what the records of `__consumer_offsets` rebuild. One shard for each of its partitions.
+//!
+//! **Plan → append → replay → reply.** A request plans records against the current state; they are handed out to be appended, and replayed at once;
+//! the answer is held until the high watermark has passed the last append that touched what it shows. If an append is lost, or the leadership ends,
+//! the shard's state is dropped and loaded from the log before it answers again. A heartbeat promises nothing new, so it never waits.
+//!
+//! Pure: decisions come out of `poll`, and nothing happens but by a call. Never touches a log: it does not even know offsets but those it is told.
+
+mod admin;
+mod capacity;
+pub mod consumer;
+mod consumers;
+pub mod decision;
+mod dump;
+pub(crate) mod flights;
+pub mod group;
+mod held;
+mod kept;
+mod life;
+mod members;
+mod mixed;
+pub mod offsets;
+mod pending;
+mod progress;
+pub mod records;
+mod shard;
+mod share;
+mod streams;
+#[cfg(test)]
+mod tests;
+mod topics;
+mod transactional;
+
+pub use flights::Mark;
+pub use life::Rebuilt;
+pub use share::ShareTask;
+pub use topics::Topics;
+
+use consumer::Assignor;
+use group::{Outcome, Turn};
+use held::Held;
+use kept::{AnyGroup, Kept};
+use klamm_config::BrokerConfig;
+use klamm_config::Properties;
+use klamm_config::consumer_groups::{Migration, Pace};
+use klamm_config::limits::Limits;
+use klamm_config::share::ShareConfig;
+use klamm_config::streams::StreamsConfig;
+use klamm_protocol::Response;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::probe;
+use klamm_protocol::request::Token;
+use klamm_protocol::rng::{self, Rng};
+use klamm_protocol::time::{Instant, Now, Throttle};
+use klamm_protocol::wire::batch::Compression;
+use klamm_protocol::wire::record::{BatchBuilder, Identity};
+use life::Loading;
+use records::Event;
+use shard::Shard;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Who connected, as tools show it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Client {
+    /// Its `client.id`.
+    pub id: String,
+    /// Where it came from, as Kafka prints it: a slash and the address.
+    pub host: String,
+}
+
+/// Who asks, and how the answer finds it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Caller {
+    /// Comes back with the answer.
+    pub token: Token,
+    /// The version of the request.
+    pub version: i16,
+    /// Who.
+    pub client: Client,
+}
+
+/// The limits of groups and offsets, by Kafka's property names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupConfig {
+    /// `offsets.topic.num.partitions`, or what `__consumer_offsets` has.
+    pub partitions: i32,
+    /// `group.initial.rebalance.delay.ms`
+    pub initial_delay: Duration,
+    /// `group.max.size`
+    pub max_size: usize,
+    /// `group.min.session.timeout.ms`
+    pub session_min_ms: i32,
+    /// `group.max.session.timeout.ms`
+    pub session_max_ms: i32,
+    /// `group.consumer.session.timeout.ms`
+    pub consumer_session: Duration,
+    /// `group.consumer.heartbeat.interval.ms`
+    pub consumer_heartbeat_ms: i32,
+    /// `group.consumer.min.…` of session time-out and heartbeat interval, for groups that have their own.
+    pub consumer_least: Pace,
+    /// `group.consumer.max.…`, the same.
+    pub consumer_most: Pace,
+    /// `group.consumer.migration.policy`
+    pub migration: Migration,
+    /// `group.consumer.max.size`
+    pub consumer_max_size: usize,
+    /// `group.consumer.assignors`: the first is taken where members have no wish.
+    pub assignors: Vec<Assignor>,
+    /// `offset.metadata.max.bytes`; counted as Kafka does, in UTF-16 units
+    pub metadata_max: usize,
+    /// `offsets.retention.minutes`
+    pub retention: Duration,
+    /// `offsets.retention.check.interval.ms`
+    pub retention_check: Duration,
+    /// `offsets.commit.timeout.ms`: how long an answer waits for what it shows to be safe.
+    pub commit_timeout: Duration,
+}
+
+impl GroupConfig {
+    /// The group settings of a broker's configuration.
+    #[must_use]
+    pub fn of(config: &BrokerConfig) -> Self {
+        let ms = |ms: i64| Duration::from_millis(ms.max(0).unsigned_abs());
+        let size = |size: i32| usize::try_from(size).unwrap_or(0);
+        Self {
+            partitions: config.offsets_partitions,
+            initial_delay: ms(config.group_initial_rebalance_delay_ms.into()),
+            max_size: size(config.group_max_size),
+            consumer_session: ms(config.consumer_groups.pace.session_ms.into()),
+            consumer_heartbeat_ms: config.consumer_groups.pace.heartbeat_ms,
+            consumer_least: config.consumer_groups.least,
+            consumer_most: config.consumer_groups.most,
+            migration: config.consumer_groups.migration,
+            consumer_max_size: size(config.consumer_groups.max_size),
+            assignors: config.consumer_groups.assignors.iter().filter_map(|name| Assignor::named(name)).collect(),
+            session_min_ms: config.group_min_session_ms,
+            session_max_ms: config.group_max_session_ms,
+            metadata_max: size(config.offset_metadata_max_bytes),
+            retention: ms(config.offsets_retention_ms),
+            retention_check: ms(config.offsets_retention_check_ms),
+            ..Self::default()
+        }
+    }
+}
+
+impl Default for GroupConfig {
+    fn default() -> Self {
+        Self {
+            partitions: 50,
+            initial_delay: Duration::from_secs(3),
+            max_size: usize::try_from(i32::MAX).expect("32 bits fit"),
+            session_min_ms: 6_000,
+            session_max_ms: 1_800_000,
+            consumer_session: Duration::from_secs(45),
+            consumer_heartbeat_ms: 5_000,
+            consumer_least: Pace { session_ms: 45_000, heartbeat_ms: 5_000 },
+            consumer_most: Pace { session_ms: 60_000, heartbeat_ms: 15_000 },
+            migration: Migration::BOTH,
+            consumer_max_size: usize::try_from(i32::MAX).expect("32 bits fit"),
+            assignors: Assignor::ALL.to_vec(),
+            metadata_max: 4096,
+            retention: Duration::from_secs(7 * 24 * 3600),
+            retention_check: Duration::from_secs(600),
+            commit_timeout: Duration::from_secs(5),
+        }
+    }
+}
+
+/// What is due at an instant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Due {
+    /// A group's sessions or rebalance.
+    Group(PartitionIndex, String),
+    /// A look for expired offsets.
+    Expiry(PartitionIndex),
+    /// An answer that has waited too long.
+    Held(u64),
+    /// The intent of a share group's operation was not committed in time.
+    ShareOperation(Arc<str>),
+}
+
+/// A partition of `__consumer_offsets` that is led here.
+#[derive(Clone, Debug)]
+enum Slot {
+    Loading(Loading),
+    Active(Box<Shard>),
+}
+
+/// The coordinator of all groups whose partitions are led here.
+#[derive(Clone, Debug)]
+pub struct Coordinator {
+    config: GroupConfig,
+    limits: Limits,
+    share: ShareConfig,
+    share_operations: share::Operations,
+    streams: StreamsConfig,
+    /// Of limits that were reached.
+    warnings: Throttle,
+    rng: Rng,
+    slots: SortedMap<PartitionIndex, Slot>,
+    /// Grows whenever topics change.
+    topics_version: u64,
+    /// How far the true time may be before `Now::wall`.
+    uncertainty_ms: i64,
+    held: SortedMap<u64, Held>,
+    next_held: u64,
+    next_run: u64,
+    timers: SortedSet<(Instant, Due)>,
+    decisions: VecDeque<decision::Decision>,
+}
+
+impl Coordinator {
+    /// A coordinator of nothing yet.
+    #[must_use]
+    pub fn new(config: GroupConfig, seed: u64) -> Self {
+        Self {
+            config,
+            limits: Limits::of(&Properties::new()),
+            share: ShareConfig::new(&Properties::new()),
+            share_operations: share::Operations::default(),
+            streams: StreamsConfig::new(&Properties::new()),
+            warnings: Throttle::default(),
+            rng: rng::stream(seed, "groups"),
+            slots: SortedMap::new(),
+            topics_version: 0,
+            uncertainty_ms: 0,
+            held: SortedMap::new(),
+            next_held: 0,
+            next_run: 0,
+            timers: SortedSet::new(),
+            decisions: VecDeque::new(),
+        }
+    }
+
+    /// Replaces the default limits on groups, and the settings of share and streams groups, with those of a broker's properties.
+    pub fn with_limits(self, fixed: &Properties) -> Self {
+        Self { limits: Limits::of(fixed), share: ShareConfig::new(fixed), streams: StreamsConfig::new(fixed), ..self }
+    }
+
+    /// The next thing to do; drain to `None` after each call.
+    pub fn poll_decision(&mut self) -> Option<decision::Decision> {
+        self.decisions.pop_front()
+    }
+
+    /// When to call `tick`.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// How many partitions `__consumer_offsets` has. While any of them is led here the number stays: groups would be looked for elsewhere.
+    pub fn set_partitions(&mut self, partitions: i32) {
+        if self.slots.is_empty() {
+            self.config.partitions = partitions;
+        }
+    }
+
+    /// Which partition of `__consumer_offsets` holds the group: |Java's hash| mod their number.
+    #[must_use]
+    pub fn partition_of(&self, group: &str) -> PartitionIndex {
+        partition_for(group, self.config.partitions)
+    }
+
+    /// The group's partition, if it can answer.
+    fn ready(&self, group: &str) -> Result<PartitionIndex, ErrorCode> {
+        let at = self.partition_of(group);
+        match self.slots.get(&at) {
+            Some(Slot::Active(_)) => Ok(at),
+            Some(Slot::Loading(_)) => {
+                probe!("a group was asked for while its shard loads");
+                Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+            }
+            None => Err(ErrorCode::NOT_COORDINATOR),
+        }
+    }
+
+    fn shard(&self, at: PartitionIndex) -> &Shard {
+        match self.slots.get(&at) {
+            Some(Slot::Active(shard)) => shard,
+            Some(Slot::Loading(_)) | None => unreachable!("asked only after `ready`"),
+        }
+    }
+
+    fn shard_mut(&mut self, at: PartitionIndex) -> &mut Shard {
+        match self.slots.get_mut(&at) {
+            Some(Slot::Active(shard)) => shard,
+            Some(Slot::Loading(_)) | None => unreachable!("asked only after `ready`"),
+        }
+    }
+
+    fn kept(&self, at: PartitionIndex, group: &str) -> Option<&Kept> {
+        self.shard(at).groups.get(group)
+    }
+
+    /// Calls a classic group that is there, writes it if it wants to, and sends its answers on their way.
+    fn on_group<T>(&mut self, now: Now, at: PartitionIndex, group: &str, call: impl FnOnce(&mut group::Group, &mut Turn<'_>) -> T) -> T {
+        let mut out = Outcome::default();
+        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else { unreachable!("asked only after `ready`") };
+        let kept = shard.groups.get_mut(group).expect("the caller found it");
+        let AnyGroup::Classic(called) = &mut kept.group else { unreachable!("the caller found a classic one") };
+        let mut turn = Turn { now, config: &self.config, rng: &mut self.rng, out: &mut out };
+        let before = called.bytes();
+        let result = call(called, &mut turn);
+        called.check();
+        let (after, value) = (called.bytes(), out.store.then(|| called.snapshot()));
+        shard.resized(before, after);
+        if value.is_some() {
+            self.write(now, at, &[Event::Group { group: group.to_owned(), value }]);
+        }
+        self.schedule(at, group);
+        let touched = self.shard(at).touched(group);
+        for (token, answer) in out.answers {
+            self.answer_member(now, token, answer, (at, touched));
+        }
+        result
+    }
+
+    /// Replays what was planned, and hands it out to be appended.
+    fn write(&mut self, now: Now, at: PartitionIndex, events: &[Event]) {
+        if events.is_empty() {
+            return;
+        }
+        let mark = self.shard_mut(at).replay_planned(events);
+        self.decisions.push_back(decision::Decision::Append { partition: at, mark, batch: batch_of(now, events).finish(Identity::NONE) });
+    }
+
+    /// Puts the group's deadline among the timers.
+    fn schedule(&mut self, at: PartitionIndex, group: &str) {
+        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else { return };
+        let Some(kept) = shard.groups.get_mut(group) else { return };
+        let due = kept.group.deadline();
+        if due == kept.due {
+            return;
+        }
+        let before = std::mem::replace(&mut kept.due, due);
+        if let Some(before) = before {
+            self.timers.remove(&(before, Due::Group(at, group.to_owned())));
+        }
+        if let Some(due) = due {
+            self.timers.insert((due, Due::Group(at, group.to_owned())));
+        }
+    }
+
+    fn reply(&mut self, token: Token, body: Response) {
+        self.decisions.push_back(decision::Decision::Reply { token, body });
+    }
+}
+
+/// The partition of an internal topic that holds a group or a transactional id.
+pub fn partition_for(key: &str, partitions: i32) -> PartitionIndex {
+    let hash = java_hash(key);
+    // Kafka's `Utils.abs`: the one number without a positive counterpart is 0.
+    let positive = if hash == i32::MIN { 0 } else { hash.abs() };
+    PartitionIndex(positive % partitions.max(1))
+}
+
+/// Java's `String.hashCode`.
+fn java_hash(text: &str) -> i32 {
+    text.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
+}
+
+fn batch_of(now: Now, events: &[Event]) -> BatchBuilder {
+    let mut builder = BatchBuilder::new(Compression::None, None);
+    events.iter().for_each(|event| builder.push(now.wall, &records::encode(event)));
+    builder
+}

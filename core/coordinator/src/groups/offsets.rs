@@ -1,0 +1,160 @@
+//! The offsets that one group has committed. Never decides who may commit.
+
+use super::capacity::{OFFSET_BYTES, TOPIC_BYTES};
+use super::group::Age;
+use super::kept::AnyGroup;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
+use klamm_protocol::mutant;
+use klamm_protocol::time::Timestamp;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How far a group has read a partition.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Committed {
+    /// The next offset to read.
+    pub offset: Offset,
+    /// The epoch of the last record read; −1 where unknown.
+    pub leader_epoch: LeaderEpoch,
+    /// Whatever the client wrote with it.
+    pub metadata: String,
+    /// When.
+    pub at: Timestamp,
+    /// When it ends, where an old client asked for a time of its own; else `Timestamp::NONE`.
+    pub expires: Timestamp,
+    /// Which topic of that name; `Uuid::ZERO` in old records.
+    pub topic: Uuid,
+}
+
+impl Committed {
+    /// Whether it was committed for the topic that has this id now. A topic that was deleted and created again is another one.
+    #[must_use]
+    pub fn is_of(&self, topic: Uuid) -> bool {
+        self.topic == topic || self.topic == Uuid::ZERO || topic == Uuid::ZERO
+    }
+
+    /// Kafka's `OffsetExpirationCondition`: an old client's own time counts first, then the retention from `age`.
+    fn has_expired(&self, age: Age, retention: Duration, now: Timestamp) -> bool {
+        if self.expires != Timestamp::NONE {
+            return now >= self.expires;
+        }
+        let from = match age {
+            Age::OfCommit => self.at,
+            Age::Since(at) => at,
+        };
+        now.0.saturating_sub(from.0) >= i64::try_from(retention.as_millis()).unwrap_or(i64::MAX)
+    }
+}
+
+/// Estimated memory of an offset, without the group id.
+fn offset_bytes(topic: &str, metadata: &str) -> usize {
+    OFFSET_BYTES + topic.len() + metadata.len()
+}
+
+/// All offsets of a group, by topic and partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Offsets {
+    topics: SortedMap<String, BTreeMap<PartitionIndex, Committed>>,
+    count: usize,
+    /// Estimated memory of the offsets, without the group id.
+    bytes: usize,
+}
+
+impl Offsets {
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.topics.is_empty()
+    }
+
+    /// How many there are.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Estimated memory of the offsets of the group named `group`.
+    pub(super) fn bytes(&self, group: &str) -> usize {
+        self.bytes + self.count * group.len() + self.topics.len() * TOPIC_BYTES
+    }
+
+    /// By how many bytes a commit with `metadata` grows them, not counting the map of a new topic.
+    pub(super) fn growth(&self, group: &str, topic: &str, partition: PartitionIndex, metadata: &str) -> usize {
+        match self.get(topic, partition) {
+            Some(old) => metadata.len().saturating_sub(old.metadata.len()),
+            None => offset_bytes(topic, metadata) + group.len(),
+        }
+    }
+
+    /// Whether there is an offset of `topic`.
+    pub(super) fn has_topic(&self, topic: &str) -> bool {
+        self.topics.contains_key(topic)
+    }
+
+    /// The offset of one partition.
+    #[must_use]
+    pub fn get(&self, topic: &str, partition: PartitionIndex) -> Option<&Committed> {
+        self.topics.get(topic)?.get(&partition)
+    }
+
+    /// All, by topic.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &BTreeMap<PartitionIndex, Committed>)> {
+        self.topics.iter().map(|(topic, partitions)| (topic.as_str(), partitions))
+    }
+
+    /// The partitions of one topic.
+    #[must_use]
+    pub fn partitions(&self, topic: &str) -> Vec<PartitionIndex> {
+        self.topics.get(topic).map(|partitions| partitions.keys().copied().collect()).unwrap_or_default()
+    }
+
+    /// Those of that incarnation, or of one that is not known.
+    #[must_use]
+    pub fn partitions_of(&self, topic: &str, id: Uuid) -> Vec<PartitionIndex> {
+        let is_of = |committed: &Committed| committed.topic == id || committed.topic == Uuid::ZERO;
+        let partitions = self.topics.get(topic).into_iter().flatten();
+        partitions.filter(|(_, committed)| is_of(committed)).map(|(partition, _)| *partition).collect()
+    }
+
+    /// Takes a commit over, or a deletion (`None`).
+    pub fn set(&mut self, topic: &str, partition: PartitionIndex, committed: Option<Committed>) {
+        if let Some(new) = &committed {
+            self.count += 1;
+            self.bytes += offset_bytes(topic, &new.metadata);
+        }
+        let old = match (committed, self.topics.get_mut(topic)) {
+            (Some(committed), Some(partitions)) => partitions.insert(partition, committed),
+            (Some(committed), None) => {
+                self.topics.insert(topic.to_owned(), BTreeMap::from([(partition, committed)]));
+                None
+            }
+            (None, Some(partitions)) => {
+                let old = partitions.remove(&partition);
+                if partitions.is_empty() {
+                    self.topics.remove(topic);
+                }
+                old
+            }
+            (None, None) => None,
+        };
+        if let Some(old) = old {
+            self.count -= 1;
+            self.bytes -= offset_bytes(topic, &old.metadata);
+        }
+    }
+
+    /// Which of them nobody can want any more.
+    #[must_use]
+    pub(super) fn expired(&self, group: &AnyGroup, age: Option<Age>, retention: Duration, now: Timestamp) -> Vec<(String, PartitionIndex)> {
+        // A group that rebalances, or whose members may read anything, keeps all (KAFKA-8069, KAFKA-13636).
+        let Some(age) = age else { return Vec::new() };
+        let mut expired = Vec::new();
+        let read = group.read_among(self.topics.keys().map(String::as_str).collect());
+        for (topic, partitions) in self.topics.iter().filter(|(topic, _)| mutant!(OffsetsExpireLive) || !read.contains(topic.as_str())) {
+            let gone = partitions.iter().filter(|(_, committed)| committed.has_expired(age, retention, now));
+            expired.extend(gone.map(|(partition, _)| (topic.clone(), *partition)));
+        }
+        expired
+    }
+}

@@ -1,0 +1,223 @@
+//! The groups of one partition of `__consumer_offsets`: plan, replay, and what is safe. Never waits, and never sees a request.
+
+use super::consumer::{self, Change};
+use super::flights::{Flights, Mark};
+use super::group::{Group, Snapshot};
+use super::kept::{AnyGroup, Kept};
+use super::pending::PendingOffsets;
+use super::records::Event;
+use super::share::ShareChange;
+use super::streams::StreamsChange;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::ProducerId;
+use klamm_protocol::mutant;
+use klamm_protocol::time::{Instant, Timestamp};
+
+/// The state that one partition's records rebuild.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Shard {
+    pub(super) groups: SortedMap<String, Kept>,
+    /// Estimated memory of `groups`.
+    bytes: usize,
+    /// The newest append that deleted a group.
+    pub(super) vanished: Mark,
+    pub(super) pending: PendingOffsets,
+    pub(super) flights: Flights,
+    /// Who waits, and for which mark. The number is the coordinator's.
+    pub(super) waits: SortedSet<(Mark, u64)>,
+    /// When expired offsets are looked for, as it stands in the coordinator's timers.
+    pub(super) next_expiry: Instant,
+}
+
+impl Shard {
+    /// Estimated memory of all groups.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes + self.pending.bytes()
+    }
+
+    /// Accounts for a group whose estimated size has changed.
+    pub(super) fn resized(&mut self, before: usize, after: usize) {
+        self.bytes = self.bytes + after - before;
+    }
+
+    /// Runs `change`, which may create, change or remove `group` only, and accounts for its new size.
+    fn resizing(&mut self, group: &str, change: impl FnOnce(&mut Self)) {
+        let size = |shard: &Self| shard.groups.get(group).map_or(0, |kept| kept.bytes(group));
+        let before = size(self);
+        change(self);
+        self.resized(before, size(self));
+    }
+
+    /// Makes `group` the classic group of `snapshot`. Its offsets stay.
+    pub(super) fn restore(&mut self, group: &str, snapshot: &Snapshot) {
+        self.resizing(group, |shard| shard.group_or_new(group, snapshot.since).group = AnyGroup::Classic(Group::restore(snapshot)));
+    }
+
+    /// The group, made empty if it is not there.
+    fn group_or_new(&mut self, group: &str, now: Timestamp) -> &mut Kept {
+        if !self.groups.contains_key(group) {
+            self.groups.insert(group.to_owned(), Kept::new(now));
+        }
+        self.groups.get_mut(group).expect("inserted above")
+    }
+
+    /// What an answer about this group must wait for; if there is no such group, the newest deletion.
+    pub(super) fn touched(&self, group: &str) -> Mark {
+        self.groups.get(group).map_or(self.vanished, |kept| kept.touched)
+    }
+
+    /// Takes events over as if their records were read, and names the append that is to carry them.
+    pub(super) fn replay_planned(&mut self, events: &[Event]) -> Mark {
+        let mark = self.flights.plan();
+        events.iter().for_each(|event| self.pending.supersede(event));
+        self.replay_all(events, mark);
+        mark
+    }
+
+    fn replay_all(&mut self, events: &[Event], mark: Mark) {
+        for events in events.chunk_by(|a, b| a.group() == b.group()) {
+            self.resizing(events[0].group(), |shard| events.iter().for_each(|event| shard.replay(event, mark)));
+        }
+    }
+
+    /// Adds an offset in the append `mark` to a producer's transaction. It creates its group, as any other offset does.
+    pub(super) fn add_pending(&mut self, producer: ProducerId, event: Event, mark: Mark) {
+        if !self.groups.contains_key(event.group()) {
+            self.resizing(event.group(), |shard| shard.group_or_new(event.group(), Timestamp::NONE).touched = mark);
+        }
+        self.pending.add(producer, event);
+    }
+
+    /// Commits or drops the offsets of a producer's transaction, whose marker is in the append `mark`.
+    pub(super) fn end_transaction(&mut self, producer: ProducerId, is_commit: bool, mark: Mark) {
+        let committed = self.pending.end(producer, is_commit);
+        self.replay_all(&committed, mark);
+    }
+
+    /// Takes over what a record of the log says.
+    pub(super) fn replay_loaded(&mut self, event: &Event) {
+        if let Event::Group { group, value: Some(snapshot) } = event {
+            return self.restore(group, snapshot);
+        }
+        self.pending.supersede(event);
+        self.resizing(event.group(), |shard| shard.replay(event, Mark::LOADED));
+    }
+
+    fn replay(&mut self, event: &Event, mark: Mark) {
+        match event {
+            // The plan has changed the group already: its waits and sessions are not in the record.
+            Event::Group { group, value: Some(value) } => self.group_or_new(group, value.since).touched = mark,
+            // A classic group's end does not end the group of another type that came after it.
+            Event::Group { group, value: None } if self.groups.get(group).is_some_and(|kept| kept.classic().is_none()) => {}
+            Event::Group { group, value: None } => self.remove_group(group, mark),
+            Event::Consumer { group, change } => self.replay_consumer(group, change, mark),
+            Event::Offset { group, topic, partition, value: Some(committed) } => {
+                // Not as of its first commit, which a compacted log has forgotten.
+                let kept = self.group_or_new(group, Timestamp::NONE);
+                kept.offsets.set(topic, *partition, Some(committed.clone()));
+                kept.touched = mark;
+                kept.was_used();
+            }
+            Event::Offset { group, topic, partition, value: None } => {
+                let Some(kept) = self.groups.get_mut(group) else { return };
+                kept.offsets.set(topic, *partition, None);
+                kept.touched = mark;
+            }
+        }
+    }
+
+    fn consumer(&mut self, group: &str) -> Option<&mut consumer::Group> {
+        match &mut self.groups.get_mut(group)?.group {
+            AnyGroup::Consumer(group) => Some(group),
+            AnyGroup::Classic(_) | AnyGroup::Share(_) | AnyGroup::Streams(_) => None,
+        }
+    }
+
+    fn replay_consumer(&mut self, group: &str, change: &Change, mark: Mark) {
+        if change.is_tombstone() && self.consumer(group).is_none() {
+            return;
+        }
+        let kept = self.group_or_new(group, Timestamp::NONE);
+        kept.touched = mark;
+        if kept.consumer().is_none() {
+            kept.group = AnyGroup::Consumer(consumer::Group::default());
+        }
+        if matches!(change, Change::Member(_, Some(_))) {
+            kept.was_used();
+        }
+        let AnyGroup::Consumer(state) = &mut kept.group else { unreachable!("made so above") };
+        state.replay(change);
+        if *change == Change::Epoch(None) {
+            self.remove_group(group, mark);
+        }
+    }
+
+    pub(super) fn replay_share(&mut self, group: &str, changes: &[ShareChange], mark: Mark) {
+        self.resizing(group, |shard| changes.iter().for_each(|change| shard.replay_share_change(group, change, mark)));
+    }
+
+    fn replay_share_change(&mut self, group: &str, change: &ShareChange, mark: Mark) {
+        if self.groups.get(group).and_then(Kept::share).is_none() {
+            if change.is_tombstone() {
+                return;
+            }
+            self.group_or_new(group, Timestamp::NONE).group = AnyGroup::Share(Box::default());
+        }
+        let Kept { group: AnyGroup::Share(share), touched, .. } = self.group_or_new(group, Timestamp::NONE) else {
+            unreachable!("see above")
+        };
+        *touched = mark;
+        share.replay(change);
+        if *change == ShareChange::Membership(Change::Epoch(None)) {
+            self.remove_group(group, mark);
+        }
+    }
+
+    pub(super) fn replay_streams(&mut self, group: &str, changes: &[StreamsChange], mark: Mark) {
+        self.resizing(group, |shard| changes.iter().for_each(|change| shard.replay_streams_change(group, change, mark)));
+    }
+
+    fn replay_streams_change(&mut self, group: &str, change: &StreamsChange, mark: Mark) {
+        if self.groups.get(group).and_then(Kept::streams).is_none() {
+            // In a compacted log the offsets may come first, and have created a classic group (KAFKA-20254).
+            if change.is_tombstone() || (mutant!(StreamsAfterOffsetsUnloaded) && mark == Mark::LOADED && self.groups.contains_key(group)) {
+                return;
+            }
+            self.group_or_new(group, Timestamp::NONE).group = AnyGroup::Streams(Box::default());
+        }
+        let kept = self.group_or_new(group, Timestamp::NONE);
+        kept.touched = mark;
+        if matches!(change, StreamsChange::Member(..)) {
+            kept.was_used();
+        }
+        let AnyGroup::Streams(streams) = &mut kept.group else { unreachable!("see above") };
+        streams.replay(change);
+        if *change == StreamsChange::Membership(Change::Epoch(None)) {
+            self.remove_group(group, mark);
+        }
+    }
+
+    /// Offsets that outlive their group, as no coordinator should write it, stay as those of a group that only keeps offsets.
+    fn remove_group(&mut self, group: &str, mark: Mark) {
+        let Some(kept) = self.groups.get_mut(group) else { return };
+        if kept.offsets.is_empty() {
+            self.groups.remove(group);
+            self.vanished = mark;
+        } else {
+            kept.group = AnyGroup::Classic(Group::new(Timestamp::NONE));
+            kept.touched = mark;
+        }
+    }
+
+    /// Who waits for nothing any more.
+    pub(super) fn released(&mut self) -> Vec<u64> {
+        let mut released = Vec::new();
+        while let Some((mark, held)) = self.waits.first().copied()
+            && self.flights.is_safe(mark)
+        {
+            self.waits.pop_first();
+            released.push(held);
+        }
+        released
+    }
+}

@@ -1,0 +1,113 @@
+//! `TxnOffsetCommit`, and the markers that end the transactions of its offsets. The caller has verified that the transaction is open.
+
+use super::held::Body;
+use super::records::Event;
+use super::{Caller, Coordinator, Slot, Topics};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{Offset, PartitionIndex, Sequence};
+use klamm_protocol::time::Now;
+use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use klamm_protocol::wire::api::txn_offset_commit::{
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse,
+    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
+use klamm_protocol::wire::record::Identity;
+use klamm_protocol::wire::records::marker::Marker;
+
+/// The version of `OffsetCommit` whose rules apply: topics have names, and members of both protocols may commit.
+const COMMIT_VERSION: i16 = 9;
+
+impl Coordinator {
+    /// `TxnOffsetCommit`. `verified` is the outcome of the check with the transaction coordinator.
+    pub fn commit_in_transaction(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        body: TxnOffsetCommitRequest,
+        verified: Result<(), ErrorCode>,
+        topics: &dyn Topics,
+    ) {
+        let identity = Identity { id: body.producer_id, epoch: body.producer_epoch, sequence: Sequence(0) };
+        let body = as_offset_commit(body);
+        let may = self.ready(&body.group_id).and_then(|at| verified.and_then(|()| self.may_commit_in_transaction(at, &body)));
+        let (mut answer, events) = self.plan_commits(now, COMMIT_VERSION, &body, may, topics);
+        let shows = may.ok().filter(|_| !events.is_empty()).and_then(|at| {
+            if let Err(full) = self.room_for_pending(&events) {
+                self.warn_of(now, &body.group_id, full);
+                let accepted = answer.topics.iter_mut().flat_map(|topic| &mut topic.partitions).filter(|p| p.error_code == ErrorCode::NONE);
+                accepted.for_each(|partition| partition.error_code = ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
+                return None;
+            }
+            Some((at, self.write_pending(now, at, identity, events)))
+        });
+        let topics = answer.topics.into_iter().map(|topic| TxnOffsetCommitResponseTopic {
+            name: topic.name,
+            partitions: (topic.partitions.iter())
+                .map(|p| TxnOffsetCommitResponsePartition {
+                    partition_index: p.partition_index,
+                    error_code: code_in(caller.version, p.error_code),
+                })
+                .collect(),
+        });
+        self.hold(now, caller.token, Body::TxnCommit(TxnOffsetCommitResponse { topics: topics.collect(), throttle_time_ms: 0 }), shows);
+    }
+
+    /// A producer that does not name a member is not fenced by the group. One that does may commit while the group is completing a rebalance.
+    fn may_commit_in_transaction(&self, at: PartitionIndex, body: &OffsetCommitRequest) -> Result<PartitionIndex, ErrorCode> {
+        let is_anonymous = body.generation_id_or_member_epoch < 0 && body.member_id.is_empty() && body.group_instance_id.is_none();
+        match self.may_commit(COMMIT_VERSION, body) {
+            Err(ErrorCode::UNKNOWN_MEMBER_ID) if is_anonymous => Ok(at),
+            Err(ErrorCode::REBALANCE_IN_PROGRESS) => Ok(at),
+            outcome => outcome,
+        }
+    }
+
+    fn write_pending(&mut self, now: Now, at: PartitionIndex, identity: Identity, events: Vec<Event>) -> super::Mark {
+        let batch = super::batch_of(now, &events).finish_transactional(identity);
+        let shard = self.shard_mut(at);
+        let mark = shard.flights.plan();
+        events.into_iter().for_each(|event| shard.add_pending(identity.id, event, mark));
+        self.decisions.push_back(super::decision::Decision::Append { partition: at, mark, batch });
+        mark
+    }
+
+    /// A marker has been appended to a loaded partition, and ends at `end`.
+    pub fn on_marker(&mut self, partition: PartitionIndex, marker: Marker, end: Offset) {
+        let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else { return };
+        let mark = shard.flights.plan();
+        shard.end_transaction(marker.producer, marker.is_commit, mark);
+        self.placed(partition, mark, end);
+    }
+}
+
+fn as_offset_commit(body: TxnOffsetCommitRequest) -> OffsetCommitRequest {
+    let partition = |partition: TxnOffsetCommitRequestPartition| OffsetCommitRequestPartition {
+        partition_index: partition.partition_index,
+        committed_offset: partition.committed_offset,
+        committed_leader_epoch: partition.committed_leader_epoch,
+        committed_metadata: partition.committed_metadata,
+    };
+    let topic = |topic: TxnOffsetCommitRequestTopic| OffsetCommitRequestTopic {
+        name: topic.name,
+        partitions: topic.partitions.into_iter().map(partition).collect(),
+        ..Default::default()
+    };
+    OffsetCommitRequest {
+        group_id: body.group_id,
+        generation_id_or_member_epoch: body.generation_id,
+        member_id: body.member_id,
+        group_instance_id: body.group_instance_id,
+        topics: body.topics.into_iter().map(topic).collect(),
+        ..Default::default()
+    }
+}
+
+/// The error that clients of this version of `TxnOffsetCommit` know.
+fn code_in(version: i16, code: ErrorCode) -> ErrorCode {
+    match code {
+        ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::STALE_MEMBER_EPOCH => ErrorCode::ILLEGAL_GENERATION,
+        ErrorCode::COORDINATOR_LOAD_IN_PROGRESS if version < 2 => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        ErrorCode::TRANSACTION_ABORTABLE if version < 4 => ErrorCode::INVALID_TXN_STATE,
+        other => other,
+    }
+}

@@ -1,0 +1,325 @@
+//! The transaction coordinator: transactional ids and their transactions, as the records of `__transaction_state` rebuild them.
+//!
+//! Like the group coordinator, it applies a change at once, has it appended, and responds only when the state that it reports is committed. A transaction
+//! is decided when its `Prepare` record is committed. Then its markers are written, and a `Complete` record lets the next one begin.
+//!
+//! It knows no wire messages and no partition leaders: the broker submits [`Operation`]s and carries out [`Event`]s.
+
+mod loading;
+mod requests;
+mod rules;
+mod shard;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub use requests::COMMIT_TIMEOUT;
+pub use rules::{Operation, Reply};
+pub(crate) use state::Transaction;
+pub use state::{Partitions, Producer, Status};
+
+use crate::groups::Mark;
+use crate::groups::decision::Decision;
+use klamm_config::Properties;
+use klamm_config::broker::number;
+use klamm_config::limits::{Limit, Limits};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::{PartitionIndex, ProducerId};
+use klamm_protocol::request::Token;
+use klamm_protocol::time::{Instant, Now, Throttle};
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::records::transaction;
+use klamm_protocol::{mutant, probe};
+use loading::Loading;
+use requests::Waiter;
+use rules::Rules;
+use shard::{AfterCommit, Entry, Shard};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Tombstones in one append.
+const TOMBSTONES_MAX: usize = 1000;
+/// A check for expired ids reads all of them.
+const EXPIRATION_CHECK_MIN: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug)]
+pub struct Config {
+    timeout_max_ms: i64,
+    expiration_ms: i64,
+    expiration_check: Duration,
+    bytes_max: usize,
+}
+
+impl Config {
+    pub fn of(fixed: &Properties) -> Self {
+        let check_ms = number(fixed, "transaction.remove.expired.transaction.cleanup.interval.ms");
+        Self {
+            timeout_max_ms: number(fixed, "transaction.max.timeout.ms"),
+            expiration_ms: number(fixed, "transactional.id.expiration.ms"),
+            expiration_check: Duration::from_millis(check_ms.unsigned_abs()).max(EXPIRATION_CHECK_MIN),
+            bytes_max: Limits::of(fixed).get(Limit::TransactionCoordinatorBytes),
+        }
+    }
+}
+
+/// One operation of a request, which may have several.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Part {
+    pub token: Token,
+    pub at: usize,
+}
+
+/// A transaction whose outcome is decided.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decided {
+    pub shard: PartitionIndex,
+    pub id: Arc<str>,
+    pub producer: Producer,
+    pub is_commit: bool,
+    pub is_v2: bool,
+    pub partitions: Partitions,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    Completed(Part, Result<Reply, ErrorCode>),
+    /// Write its markers, then call `on_markers_written`.
+    WriteMarkers(Decided),
+    /// Stop writing the markers of this shard. Its next coordinator writes them.
+    Unloaded(PartitionIndex),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    Transaction(PartitionIndex, Arc<str>),
+    Request(u64),
+    Expiration(PartitionIndex),
+}
+
+#[derive(Clone, Debug)]
+pub struct TransactionCoordinator {
+    config: Config,
+    is_v2: bool,
+    /// How far the true time may be before `Now::wall`.
+    uncertainty_ms: i64,
+    spare_id: Option<ProducerId>,
+    loading: SortedMap<PartitionIndex, Loading>,
+    next_load: u64,
+    shards: SortedMap<PartitionIndex, Shard>,
+    waiters: SortedMap<u64, Waiter>,
+    next_waiter: u64,
+    /// The waiters whose operation is repeated when their id's transaction is complete.
+    blocked: SortedSet<(Arc<str>, u64)>,
+    timers: SortedSet<(Instant, Timer)>,
+    warnings: Throttle,
+    timeout_warnings: Throttle,
+    decisions: VecDeque<Decision>,
+    events: VecDeque<Event>,
+}
+
+impl TransactionCoordinator {
+    pub fn new(config: Config) -> Self {
+        Self {
+            config,
+            is_v2: false,
+            uncertainty_ms: 0,
+            spare_id: None,
+            loading: SortedMap::new(),
+            next_load: 0,
+            shards: SortedMap::new(),
+            waiters: SortedMap::new(),
+            next_waiter: 0,
+            blocked: SortedSet::new(),
+            timers: SortedSet::new(),
+            warnings: Throttle::default(),
+            timeout_warnings: Throttle::default(),
+            decisions: VecDeque::new(),
+            events: VecDeque::new(),
+        }
+    }
+
+    pub fn poll_decision(&mut self) -> Option<Decision> {
+        self.decisions.pop_front()
+    }
+
+    pub fn poll_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
+    }
+
+    /// Sets whether the cluster is at transaction version 2.
+    pub fn set_v2(&mut self, is_v2: bool) {
+        self.is_v2 = is_v2;
+    }
+
+    /// Takes a producer id from `take`, unless it still has an unused one.
+    pub fn supply_id(&mut self, take: impl FnOnce() -> Option<ProducerId>) {
+        self.spare_id = self.spare_id.or_else(take);
+    }
+
+    /// The transactional ids of the loaded shards, committed or not.
+    pub fn transactions(&self) -> impl Iterator<Item = (&str, &Transaction)> {
+        self.shards.values().flat_map(Shard::entries).map(|(id, entry)| (&**id, &entry.txn))
+    }
+
+    /// The number of these ids.
+    pub fn id_count(&self) -> usize {
+        self.shards.values().map(Shard::len).sum()
+    }
+
+    /// Their estimated memory.
+    pub fn bytes(&self) -> usize {
+        self.shards.values().map(Shard::bytes).sum()
+    }
+
+    /// The estimated memory of a shard with these batches.
+    pub fn bytes_of_log(batches: impl Iterator<Item = Batch>) -> usize {
+        let mut shard = Shard::default();
+        for batch in batches {
+            shard.replay(&batch);
+        }
+        shard.bytes()
+    }
+
+    /// See `View::coordinator_records`.
+    pub fn dump(&self, at: PartitionIndex) -> Option<Vec<(ProducerId, Payload)>> {
+        let entries = self.shards.get(&at)?.entries();
+        Some(entries.map(|(id, entry)| (ProducerId::NONE, transaction::encode(id, Some(&entry.txn.to_value())))).collect())
+    }
+
+    /// The transactions that have begun and are not complete.
+    pub fn open_transactions(&self) -> impl Iterator<Item = &Transaction> {
+        self.shards.values().flat_map(Shard::open).map(|(_, txn)| txn)
+    }
+
+    pub fn set_limits(&mut self, limits: Limits) {
+        self.config.bytes_max = limits.get(Limit::TransactionCoordinatorBytes);
+    }
+
+    pub fn set_id_expiration(&mut self, ms: i64) {
+        self.config.expiration_ms = ms;
+    }
+
+    pub fn is_loading_any(&self) -> bool {
+        !self.loading.is_empty()
+    }
+
+    /// All markers of `Event::WriteMarkers` are committed.
+    pub fn on_markers_written(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>) {
+        let Some(Entry { txn: txn @ Transaction { status: Status::Prepare { is_commit }, .. }, .. }) = self.entry(at, id) else { return };
+        self.write(now, at, id, rules::complete(txn, *is_commit));
+        self.unblock(now, id);
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    pub fn tick(&mut self, now: Now) {
+        while self.deadline().is_some_and(|at| at <= now.at) {
+            match self.timers.pop_first().expect("there is a deadline").1 {
+                Timer::Transaction(at, id) => self.abort_timed_out(now, at, &id),
+                Timer::Request(waiter) => self.time_out(waiter),
+                Timer::Expiration(at) => self.expire(now, at),
+            }
+        }
+    }
+
+    fn entry(&self, at: PartitionIndex, id: &str) -> Option<&Entry> {
+        self.shards.get(&at)?.get(id)
+    }
+
+    fn shard(&mut self, at: PartitionIndex) -> &mut Shard {
+        self.shards.get_mut(&at).expect("the shard is loaded")
+    }
+
+    fn abort_timed_out(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>) {
+        probe!("a transaction times out");
+        let txn = &self.entry(at, id).expect("only an ongoing transaction has a timer").txn;
+        let next = Rules { wall: now.wall, is_v2: self.is_v2, spare_id: &mut None }.fence(txn);
+        if self.timeout_warnings.allows(now.at) {
+            let (name, producer, timeout_ms) = (&id[..id.floor_char_boundary(256)], next.producer.id.0, next.timeout_ms);
+            let text = format!("aborting the transaction of {name:?} (producer id {producer}): it timed out after {timeout_ms} ms");
+            self.decisions.push_back(Decision::Warn(text));
+        }
+        self.write(now, at, id, next);
+    }
+
+    /// Applies a new state, and has it appended.
+    fn write(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>, mut txn: Transaction) {
+        txn.updated = now.wall;
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        builder.push(now.wall, &transaction::encode(id, Some(&txn.to_value())));
+        let mark = self.append(at, builder);
+        let timeout = self.entry(at, id).and_then(|entry| entry.timeout);
+        self.shard(at).insert(id.clone(), Entry { txn, mark, timeout });
+        self.schedule(now, at, id);
+    }
+
+    fn append(&mut self, at: PartitionIndex, records: BatchBuilder) -> Mark {
+        let mark = self.shard(at).flights.plan();
+        self.decisions.push_back(Decision::Append { partition: at, mark, batch: records.finish(Identity::NONE) });
+        mark
+    }
+
+    /// Arranges what follows from the state of an id: its timeout, or its markers.
+    fn schedule(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>) {
+        let &Entry { txn: Transaction { status, started, timeout_ms, .. }, mark, timeout } = self.entry(at, id).expect("the id exists");
+        match (status, timeout) {
+            (Status::Ongoing, Some(_)) | (Status::Empty | Status::Prepare { .. } | Status::Complete { .. }, None) => {}
+            (Status::Ongoing, None) => {
+                // In doubt the later time counts: an abort loses nothing that was committed, while an open transaction blocks consumers.
+                let elapsed_ms = now.wall.0.saturating_sub(started.0).max(0);
+                let timeout = now.at.after(Duration::from_millis(u64::try_from(i64::from(timeout_ms) - elapsed_ms).unwrap_or(0)));
+                self.timers.insert((timeout, Timer::Transaction(at, id.clone())));
+                self.shard(at).set_timeout(id, Some(timeout));
+            }
+            (Status::Empty | Status::Prepare { .. } | Status::Complete { .. }, Some(timeout)) => {
+                self.timers.remove(&(timeout, Timer::Transaction(at, id.clone())));
+                self.shard(at).set_timeout(id, None);
+            }
+        }
+        if matches!(status, Status::Prepare { .. }) {
+            let mark = if mutant!(MarkersBeforeCommit) { Mark::LOADED } else { mark };
+            self.shard(at).waits.insert((mark, AfterCommit::WriteMarkers(id.clone())));
+        }
+    }
+
+    /// Carries out what has waited for the committed appends of a shard.
+    fn release(&mut self, at: PartitionIndex) {
+        while let Some(after) = self.shard(at).pop_committed() {
+            match after {
+                AfterCommit::Respond(waiter) => self.respond(waiter),
+                AfterCommit::WriteMarkers(id) => {
+                    let txn = &self.entry(at, &id).expect("an id stays until its markers are written").txn;
+                    let (is_commit, partitions) = (txn.status == Status::Prepare { is_commit: true }, txn.partitions.clone());
+                    let decided = Decided { shard: at, producer: txn.producer, is_commit, is_v2: txn.is_v2, partitions, id };
+                    self.events.push_back(Event::WriteMarkers(decided));
+                }
+            }
+        }
+    }
+
+    pub fn set_uncertainty(&mut self, ms: i64) {
+        self.uncertainty_ms = ms;
+    }
+
+    /// Deletes the ids that have been unused for `transactional.id.expiration.ms`.
+    fn expire(&mut self, now: Now, at: PartitionIndex) {
+        let before = now.wall.0.saturating_sub(self.uncertainty_ms).saturating_sub(self.config.expiration_ms);
+        let expired = self.shard(at).entries().filter(|(_, entry)| !entry.txn.is_open() && entry.txn.updated.0 <= before);
+        let ids: Vec<_> = expired.map(|(id, _)| id.clone()).take(TOMBSTONES_MAX).collect();
+        if !ids.is_empty() {
+            probe!("a transactional id expires");
+            let mut builder = BatchBuilder::new(Compression::None, None);
+            ids.iter().for_each(|id| builder.push(now.wall, &transaction::encode(id, None)));
+            let mark = self.append(at, builder);
+            ids.iter().for_each(|id| self.shard(at).remove(id, mark));
+        }
+        // Many ids may expire together. Requests are served between the steps.
+        let pause = if ids.len() == TOMBSTONES_MAX { EXPIRATION_CHECK_MIN } else { self.config.expiration_check };
+        self.timers.insert((now.at.after(pause), Timer::Expiration(at)));
+    }
+}

@@ -1,0 +1,350 @@
+//! Log compaction policy: which records are removed, and which log is compacted next. The store does the file I/O.
+//!
+//! A record is kept until a newer one has the same key. A tombstone is kept until its batch's delete horizon, which is set by the first
+//! compaction that sees it (KIP-534) after the other replicas have. An empty batch is kept while producer state depends on it, or if it is the last compacted batch.
+//! The records of an aborted transaction are removed. A marker is treated like a tombstone once nothing is left of its transaction.
+//! Batches that cannot be decoded are left unchanged.
+//!
+//! Source: Kafka's `LogCleaner`, `Cleaner` and `LogCleanerManager`.
+
+mod key;
+mod offset_map;
+mod outcomes;
+
+pub use outcomes::Outcomes;
+
+use super::producers::Producers;
+use super::segments::Segments;
+use key::{Digest, Key};
+use klamm_config::TopicConfig;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{Offset, ProducerId};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{Batch, BatchHeader};
+use klamm_protocol::wire::reduce::retain;
+use klamm_protocol::wire::scan::{Body, Head, Origin, ScanError, finished, scan};
+use klamm_protocol::wire::work::{OverBudget, Work};
+use klamm_protocol::{mutant, probe};
+use offset_map::OffsetMap;
+use std::collections::BTreeSet;
+
+/// Markers that one compaction may remove. Each takes memory until then.
+const SPENT_MARKERS_MAX: usize = 1 << 20;
+/// Records whose keys are looked up together. Each lookup misses the CPU's caches, and the misses overlap only if little else is done between them.
+const LOOKUP_RECORDS: usize = 256;
+
+/// What decides about records beside the records.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Terms {
+    /// What time it is.
+    pub wall: Timestamp,
+    /// How long tombstones stay that are found now.
+    pub delete_retention_ms: i64,
+    /// Tombstones stay though their time is over: a replica has yet to fetch them, and would keep what they delete.
+    pub keeps_tombstones: bool,
+    /// The producers that are remembered.
+    pub producers: BTreeSet<ProducerId>,
+    /// Segments are joined up to so many bytes.
+    pub segment_bytes: u32,
+    /// Memory for keys: what does not fit is cleaned the next time.
+    pub key_bytes: u64,
+}
+
+/// What a cleaning has read: the newest offset of each key in what is dirty, and the producers as of its end.
+#[derive(Clone, Debug)]
+pub struct Newest {
+    offsets: OffsetMap,
+    salt: u64,
+    /// Not as of the log's end: what stands behind may be lost or cut, and those before must be known then.
+    producers: Producers,
+    /// Behind the last batch that was taken in.
+    end: Offset,
+    outcomes: Outcomes,
+    /// The end of the part that was compacted before, which has no aborted records.
+    clean_end: Offset,
+    /// The markers in that part of whose transactions no batch is left, in order.
+    spent_markers: Vec<Offset>,
+    /// Each producer's last marker, which holds its epochs.
+    last_markers: SortedMap<ProducerId, Offset>,
+    /// Only batches below this offset get a delete horizon.
+    peers_cleaned: Offset,
+}
+
+impl Newest {
+    /// Of nothing so far, with so much memory for keys.
+    #[must_use]
+    pub fn new(room: u64) -> Self {
+        Self::with_salt(room, 0)
+    }
+
+    /// As [`new`](Self::new). Keys are compared by their digests, and `salt` must be unpredictable for the clients that choose them.
+    #[must_use]
+    pub fn with_salt(room: u64, salt: u64) -> Self {
+        Self {
+            offsets: OffsetMap::new(room),
+            salt,
+            producers: Producers::default(),
+            end: Offset::ZERO,
+            outcomes: Outcomes::default(),
+            clean_end: Offset::ZERO,
+            spent_markers: Vec::new(),
+            last_markers: SortedMap::new(),
+            peers_cleaned: Offset(i64::MAX),
+        }
+    }
+
+    /// From `offset` on, another replica may still serve the records that a tombstone or marker removes, so its retention must not begin.
+    pub fn set_peers_cleaned(&mut self, offset: Offset) {
+        self.peers_cleaned = offset;
+    }
+
+    /// Supplies the outcomes of the transactions in the dirty section. Without them, transactional batches are left unchanged.
+    pub fn set_outcomes(&mut self, outcomes: Outcomes) {
+        self.outcomes = outcomes;
+    }
+
+    /// Whether this batch of the dirty section can be compacted: it is in no transaction, or the outcome of that is known.
+    #[must_use]
+    pub fn is_decided(&self, header: &BatchHeader) -> bool {
+        self.is_aborted(header).is_some()
+    }
+
+    fn is_aborted(&self, header: &BatchHeader) -> Option<bool> {
+        let may_be_aborted = header.is_transactional() && !header.is_control() && header.base_offset >= self.clean_end;
+        if may_be_aborted && !mutant!(CleanPastLso) { self.outcomes.is_aborted(header) } else { Some(false) }
+    }
+
+    /// Whether another batch may be taken in. The last one may take more than there is: a log whose batches are larger is cleaned all the same.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.offsets.has_room()
+    }
+
+    /// Takes in the batch that follows, which was cleaned before: only its producer matters.
+    pub fn pass(&mut self, header: &BatchHeader) {
+        self.producers.replay(header);
+        self.end = header.next_offset();
+    }
+
+    /// As [`pass`](Self::pass), for a log that may have transactions.
+    pub fn pass_batch(&mut self, batch: &Batch) {
+        let header = batch.header();
+        let is_spent = self.producers.transactions().first_offset(header.producer_id).is_none() || mutant!(MarkerRemovedEarly);
+        if header.is_control() && is_spent && self.spent_markers.len() < SPENT_MARKERS_MAX {
+            self.spent_markers.push(header.base_offset);
+        }
+        self.advance(batch);
+        self.clean_end = self.end;
+    }
+
+    fn advance(&mut self, batch: &Batch) {
+        let header = batch.header();
+        if header.is_control() {
+            self.last_markers.insert(header.producer_id, header.base_offset);
+        }
+        self.producers.replay_batch(batch);
+        self.end = header.next_offset();
+    }
+
+    /// Takes in the batch that follows, with its keys.
+    pub fn take_in(&mut self, batch: &Batch) {
+        self.take_in_within(batch, &mut Work::unlimited()).expect("the budget is unlimited");
+    }
+
+    /// As [`take_in`](Self::take_in), under a CPU budget.
+    ///
+    /// # Errors
+    /// The budget ran out; nothing was taken in.
+    pub fn take_in_within(&mut self, batch: &Batch, work: &mut Work) -> Result<(), OverBudget> {
+        let header = batch.header();
+        // A batch that cannot be decoded to its end supersedes no record, so it is checked first.
+        if !header.is_control() && self.is_aborted(header) == Some(false) && finished(check_records(batch, work))?.is_ok() {
+            let read = read_records(batch, self.salt, &mut Work::unlimited(), |records| {
+                for record in records.iter().filter(|record| record.body.has_key) {
+                    self.offsets.insert(record.key, record.head.offset(header));
+                }
+            });
+            read.expect("the batch was just decoded");
+        }
+        self.advance(batch);
+        Ok(())
+    }
+
+    /// Whether a producer is remembered by this batch.
+    fn needs(&self, header: &BatchHeader, terms: &Terms) -> bool {
+        if mutant!(CleanForgetsProducers) {
+            return false;
+        }
+        let producer = self.producers.get(header.producer_id).filter(|_| terms.producers.contains(&header.producer_id));
+        producer.is_some_and(|producer| producer.batches.iter().any(|batch| batch.last_offset == header.last_offset()))
+    }
+
+    /// Whether a marker no longer says anything about a batch or a producer.
+    fn is_obsolete(&self, marker: &BatchHeader, terms: &Terms) -> bool {
+        let is_last = self.last_markers.get(&marker.producer_id) == Some(&marker.base_offset);
+        marker.is_transactional()
+            && self.spent_markers.binary_search(&marker.base_offset).is_ok()
+            && !(is_last && terms.producers.contains(&marker.producer_id))
+    }
+
+    fn has_newer(&self, key: Digest, offset: Offset) -> bool {
+        self.offsets.get(key).is_some_and(|newest| newest > offset)
+    }
+}
+
+/// What a cleaning leaves of a batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Left {
+    /// All of it.
+    Whole,
+    /// Nothing.
+    Nothing,
+    /// This instead.
+    Some(Batch),
+}
+
+/// What is left of a batch in a log that holds `newest`.
+#[must_use]
+pub fn left_of(batch: &Batch, newest: &Newest, terms: &Terms) -> Left {
+    left_of_within(batch, newest, terms, &mut Work::unlimited()).expect("the budget is unlimited")
+}
+
+/// As [`left_of`], under a CPU budget.
+///
+/// # Errors
+/// The budget ran out.
+pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut Work) -> Result<Left, OverBudget> {
+    let header = batch.header();
+    // Of what stands behind the keys that were read no older record has gone, so that no tombstone may.
+    let Some(is_aborted) = newest.is_aborted(header).filter(|_| header.base_offset < newest.end) else { return Ok(Left::Whole) };
+    if header.is_control() && !newest.is_obsolete(header, terms) {
+        return Ok(Left::Whole);
+    }
+    let horizon = header.delete_horizon();
+    let is_over = horizon.is_some_and(|horizon| terms.wall >= horizon && !terms.keeps_tombstones) || mutant!(TombstoneEarly);
+    let (mut kept, mut latest, mut has_tombstone) = (Vec::new(), None, false);
+    let read = read_records(batch, newest.salt, work, |records| {
+        let first = kept.len();
+        kept.extend(records.iter().map(|record| header.is_control() || !newest.has_newer(record.key, record.head.offset(header))));
+        for (Record { head, body, .. }, stays) in records.iter().zip(&mut kept[first..]) {
+            let is_tombstone = !body.has_value || header.is_control();
+            let is_expired = is_tombstone && is_over;
+            // Compacted topics take none without a key; this one was not always compacted.
+            *stays &= body.has_key && !is_aborted && !is_expired;
+            if *stays {
+                latest = latest.max(Some(head.timestamp(header)));
+                has_tombstone |= is_tombstone;
+            }
+        }
+    });
+    if finished(read)?.is_err() {
+        return Ok(Left::Whole);
+    }
+    let is_remembered = newest.needs(header, terms);
+    let needs_horizon = has_tombstone && horizon.is_none() && header.next_offset() <= newest.peers_cleaned;
+    let fresh = needs_horizon.then(|| Timestamp(terms.wall.0.saturating_add(terms.delete_retention_ms)));
+    // So a committed batch stands behind each gap: whoever is in sync has that one's epoch, and is not told to cut within the gap.
+    let is_last = header.next_offset() == newest.end;
+    if !kept.contains(&true) && !is_remembered && !is_last {
+        if header.is_control() {
+            probe!("compaction removes a transaction marker");
+        }
+        return Ok(Left::Nothing);
+    }
+    if header.is_control() && !kept.contains(&true) {
+        return Ok(Left::Whole);
+    }
+    if !kept.contains(&false) && fresh.is_none() {
+        return Ok(Left::Whole);
+    }
+    let reduced = finished(retain(batch, &kept, latest.filter(|_| !is_remembered), fresh, work))?;
+    Ok(Left::Some(reduced.expect("the batch was just decoded")))
+}
+
+struct Record {
+    head: Head,
+    body: Body,
+    key: Digest,
+}
+
+fn check_records(batch: &Batch, work: &mut Work) -> Result<(), ScanError> {
+    scan(batch, Origin::Log, work, |scanner| {
+        while scanner.next_checked_record()?.is_some() {}
+        Ok(())
+    })
+}
+
+/// Passes all records to `visit`, up to `LOOKUP_RECORDS` at a time.
+fn read_records(batch: &Batch, salt: u64, work: &mut Work, mut visit: impl FnMut(&[Record])) -> Result<(), ScanError> {
+    let (mut key, mut records) = (Key::new(salt), Vec::new());
+    scan(batch, Origin::Log, work, |scanner| {
+        while let Some((head, body)) = scanner.next_keyed_record(|piece| key.push(piece))? {
+            records.push(Record { head, body, key: key.digest() });
+            key.clear();
+            if records.len() == LOOKUP_RECORDS {
+                visit(&records);
+                records.clear();
+            }
+        }
+        visit(&records);
+        Ok(())
+    })
+}
+
+/// What of a log may be cleaned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Dirt {
+    /// From here on nothing was cleaned.
+    pub from: Offset,
+    /// Exclusive: the base offset of the first segment that may not be cleaned.
+    pub until: Offset,
+    /// Bytes that were cleaned before.
+    pub clean_bytes: u64,
+    /// Bytes that were not, and may be.
+    pub dirty_bytes: u64,
+    /// Some of it has waited for `max.compaction.lag.ms`.
+    pub is_overdue: bool,
+}
+
+impl Dirt {
+    /// Looks at a log that begins at `start`, was cleaned up to `cleaned`, and is committed below `limit`. `None` where nothing may be cleaned.
+    #[must_use]
+    pub fn of(segments: &Segments, start: Offset, cleaned: Offset, limit: Offset, config: &TopicConfig, wall: Timestamp) -> Option<Self> {
+        let from = cleaned.max(start);
+        let mut dirt = Self { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false };
+        // The last batch stays, lest a follower that fetches it all ends below its leader: it may stand before an active segment that is empty.
+        let last = segments.all().iter().rposition(|segment| segment.bytes > 0).unwrap_or(0);
+        for pair in segments.all()[..=last].windows(2) {
+            let (segment, end) = (&pair[0], pair[1].base);
+            if end <= from {
+                dirt.clean_bytes += segment.bytes;
+                continue;
+            }
+            let age = |time: Timestamp| if time == Timestamp::NONE { 0 } else { wall.0.saturating_sub(time.0) };
+            let is_young = config.min_compaction_lag_ms > 0 && age(segment.max_timestamp) < config.min_compaction_lag_ms;
+            if end > limit || (segment.bytes > 0 && is_young) {
+                break;
+            }
+            dirt.is_overdue |= age(segment.first_timestamp) > config.max_compaction_lag_ms;
+            dirt.dirty_bytes += segment.bytes;
+            dirt.until = end;
+        }
+        (dirt.dirty_bytes > 0).then_some(dirt)
+    }
+
+    /// The share that is dirty, in millionths.
+    #[must_use]
+    pub fn ppm(&self) -> u32 {
+        let ppm = u128::from(self.dirty_bytes) * 1_000_000 / u128::from(self.dirty_bytes + self.clean_bytes).max(1);
+        u32::try_from(ppm).expect("a share")
+    }
+
+    /// Whether it is time to clean it.
+    #[must_use]
+    pub fn is_due(&self, config: &TopicConfig) -> bool {
+        self.is_overdue || self.ppm() > config.min_cleanable_dirty_ppm
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+//! A cache of the newest batches, which serves fetches at the end of a log without reading the disk.
+//!
+//! One size limit covers all logs, and the oldest append is evicted first. A batch shares the buffer that it was received in.
+
+use bytes::Bytes;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{LogId, Offset};
+use klamm_protocol::mutant;
+use klamm_protocol::wire::batch::Batch;
+use std::collections::{VecDeque, vec_deque};
+
+/// So many batches are looked at from a log's end before all are searched.
+const LAST_FEW: usize = 8;
+
+/// The newest batches of all logs.
+#[derive(Clone, Debug)]
+pub struct Tails {
+    limit: u64,
+    held: u64,
+    order: VecDeque<LogId>,
+    logs: SortedMap<LogId, VecDeque<Batch>>,
+    is_bypassed: bool,
+}
+
+/// Batches found in memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InMemory {
+    /// Their bytes in order.
+    pub pieces: Vec<Bytes>,
+    /// How many bytes.
+    pub bytes: u64,
+    /// The next batch was left out only for its size.
+    pub is_full: bool,
+}
+
+impl Tails {
+    /// Holds at most `limit` bytes.
+    #[must_use]
+    pub fn new(limit: u64) -> Self {
+        Self { limit, held: 0, order: VecDeque::new(), logs: SortedMap::new(), is_bypassed: false }
+    }
+
+    /// Remembers a batch that was appended at the end of `log`.
+    pub fn push(&mut self, log: LogId, batch: Batch) {
+        self.held += u64::from(batch.header().bytes);
+        if !mutant!(TailsGrow) {
+            self.order.push_back(log);
+        }
+        self.logs.entry(log).or_default().push_back(batch);
+        while self.held > self.limit {
+            let Some(oldest) = self.order.pop_front() else { break };
+            let Some(batches) = self.logs.get_mut(&oldest) else { continue };
+            let Some(batch) = batches.pop_front() else { continue };
+            self.held -= u64::from(batch.header().bytes);
+            if batches.is_empty() {
+                self.logs.remove(&oldest);
+            }
+        }
+    }
+
+    /// What must hold of it after every step.
+    pub fn check(&self) {
+        assert!(self.held <= self.limit, "{} bytes of batches are held in memory, and {} may be", self.held, self.limit);
+    }
+
+    /// The offset behind the oldest batch that is held of `log`.
+    #[must_use]
+    pub fn oldest_end(&self, log: LogId) -> Option<Offset> {
+        Some(self.logs.get(&log)?.front()?.header().next_offset())
+    }
+
+    /// Forgets a log: it was deleted, or cut.
+    pub fn forget(&mut self, log: LogId) {
+        let Some(batches) = self.logs.remove(&log) else { return };
+        self.held -= batches.iter().map(|b| u64::from(b.header().bytes)).sum::<u64>();
+        self.order.retain(|other| *other != log);
+    }
+
+    /// Forgets what a log holds below `offset`: it was cleaned there. Who read on here what is gone from the disk would later miss the tombstone that went with it.
+    pub fn forget_below(&mut self, log: LogId, offset: Offset) {
+        let Some(batches) = self.logs.get_mut(&log) else { return };
+        let mut gone = batches.partition_point(|batch| batch.header().next_offset() <= offset);
+        self.held -= batches.drain(..gone).map(|batch| u64::from(batch.header().bytes)).sum::<u64>();
+        if batches.is_empty() {
+            self.logs.remove(&log);
+        }
+        self.order.retain(|other| {
+            let goes = gone > 0 && *other == log;
+            gone -= usize::from(goes);
+            !goes
+        });
+    }
+
+    /// While set, `share` finds nothing.
+    pub fn bypass(&mut self, is_bypassed: bool) {
+        self.is_bypassed = is_bypassed;
+    }
+
+    /// As `read`, for a response, which keeps the batches in memory until it has been sent.
+    pub fn share(&self, log: LogId, from: Offset, until: Offset, max_bytes: u64) -> Option<InMemory> {
+        if self.is_bypassed { None } else { self.read(log, from, until, max_bytes) }
+    }
+
+    /// Whole batches from the one that holds `from`, all below `until`, at most `max_bytes` but at least one. `None` where `from` is not in memory.
+    #[must_use]
+    pub fn read(&self, log: LogId, from: Offset, until: Offset, max_bytes: u64) -> Option<InMemory> {
+        let mut found = InMemory { pieces: Vec::new(), bytes: 0, is_full: false };
+        for batch in self.starting_at(log, from)?.take_while(|batch| batch.header().next_offset() <= until) {
+            let size = u64::from(batch.header().bytes);
+            found.is_full = (found.bytes > 0 || mutant!(LargeBatchStuck)) && found.bytes + size > max_bytes;
+            if found.is_full {
+                break;
+            }
+            found.bytes += size;
+            found.pieces.extend(batch.pieces().cloned());
+        }
+        Some(found)
+    }
+
+    /// For a response: the batches from the one that holds `from`, if that is in memory.
+    pub fn batches(&self, log: LogId, from: Offset) -> Option<vec_deque::Iter<'_, Batch>> {
+        self.starting_at(log, from).filter(|_| !self.is_bypassed)
+    }
+
+    fn starting_at(&self, log: LogId, from: Offset) -> Option<vec_deque::Iter<'_, Batch>> {
+        let batches = self.logs.get(&log)?;
+        // Followers and most consumers want the last few, and a search among thousands would miss the processor's cache at each step.
+        let is_before = |batch: &Batch| batch.header().next_offset() <= from;
+        let among_last = batches.iter().rev().take(LAST_FEW).position(is_before).map(|behind| batches.len() - behind);
+        let at = among_last.unwrap_or_else(|| batches.partition_point(is_before));
+        (batches.get(at)?.header().base_offset <= from).then(|| batches.range(at..))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use klamm_protocol::id::LeaderEpoch;
+    use klamm_protocol::testing::panics;
+    use klamm_protocol::time::Timestamp;
+    use klamm_protocol::wire::batch::Compression;
+    use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+
+    fn batch(offset: i64) -> Batch {
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        builder.push(Timestamp(0), &Payload { key: None, value: Some(Bytes::from_static(b"v")), headers: Vec::new() });
+        builder.finish(Identity::NONE).stamp(Offset(offset), LeaderEpoch(0))
+    }
+
+    /// From where on `log` is in memory, of the offsets 0 to 9.
+    fn held(tails: &Tails, log: u64) -> Option<i64> {
+        (0..10).find(|from| tails.read(LogId(log), Offset(*from), Offset(10), 1).is_some_and(|found| found.bytes > 0))
+    }
+
+    #[test]
+    fn a_batch_is_found_however_far_from_the_end_it_lies() {
+        let (mut tails, end) = (Tails::new(u64::MAX), 3 * LAST_FEW as i64);
+        (1..end).for_each(|offset| tails.push(LogId(1), batch(offset)));
+        for from in 0..=end {
+            let found = tails.read(LogId(1), Offset(from), Offset(end), 1).map(|found| found.pieces);
+            assert_eq!(found, (1..end).contains(&from).then(|| batch(from).pieces().cloned().collect()), "from {from}");
+        }
+    }
+
+    #[test]
+    fn what_was_cleaned_is_forgotten_and_the_oldest_go_first_all_the_same() {
+        let mut tails = Tails::new(6 * u64::from(batch(0).header().bytes));
+        for offset in 0..3 {
+            tails.push(LogId(1), batch(offset));
+            tails.push(LogId(2), batch(offset));
+        }
+        tails.forget_below(LogId(1), Offset(2));
+        assert_eq!((held(&tails, 1), held(&tails, 2)), (Some(2), Some(0)));
+        for offset in 3..6 {
+            tails.push(LogId(2), batch(offset));
+        }
+        assert_eq!((held(&tails, 1), held(&tails, 2)), (Some(2), Some(1)));
+        tails.forget_below(LogId(1), Offset(3));
+        assert_eq!((held(&tails, 1), held(&tails, 2)), (None, Some(1)));
+    }
+
+    #[test]
+    fn no_more_is_held_than_may_be() {
+        Tails { held: 10, ..Tails::new(10) }.check();
+        panics("11 bytes of batches are held in memory, and 10 may be", || Tails { held: 11, ..Tails::new(10) }.check());
+    }
+}

@@ -1,0 +1,412 @@
+//! Plans IncrementalAlterConfigs and AlterConfigs. Each resource is changed atomically.
+//!
+//! Source: Kafka's `ConfigAdminManager` and `ConfigurationControlManager`; messages confirmed on 4.3.1.
+
+use super::features::{METADATA_FEATURE, MIN_ISR, SECURITY_CONFIGS};
+use super::image::{Resource, ResourceKind};
+use super::plan::{Plan, Planner, Refusal};
+use super::record::Record;
+use super::{clear_elr, is_kafka};
+use klamm_config::client_metrics::{SUBSCRIPTIONS_MAX, Subscription};
+use klamm_config::share::ShareConfig;
+use klamm_config::streams::StreamsConfig;
+use klamm_config::{Durability, Key, Kind, Layers, Properties, broker, changed, connections, dynamic, group, remote, security, topic};
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::BrokerId;
+use klamm_protocol::mutant;
+use klamm_protocol::topic::name;
+use klamm_protocol::wire::api::{alter_configs as whole, incremental_alter_configs as incremental};
+use klamm_protocol::wire::primitive::STRING_MAX;
+use klamm_protocol::wire::records::metadata::{ClearElrRecord, ConfigRecord};
+
+/// What is done to one setting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Op {
+    Set(String),
+    Delete,
+    Append(String),
+    Subtract(String),
+}
+
+type Ops = SortedMap<String, Op>;
+
+/// The newest `metadata.version` of that release.
+const KAFKA_3_9: i16 = 21;
+/// How long brokers keep records for which no topic says otherwise.
+const RETENTION: &str = "log.retention.ms";
+
+impl Planner<'_> {
+    /// Plans changes of single settings.
+    pub fn incremental_alter_configs(
+        &mut self,
+        request: &incremental::IncrementalAlterConfigsRequest,
+    ) -> Plan<incremental::IncrementalAlterConfigsResponse> {
+        let named: Vec<(i8, &str)> = request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str())).collect();
+        let mut records = Vec::new();
+        let mut responses = Vec::new();
+        for (asked, is_twice) in request.resources.iter().zip(repeated(&named)) {
+            let planned = self.judge_resource(asked.resource_type, &asked.resource_name, is_twice).and_then(|resource| {
+                self.settle(&resource, &altered(&resource, self.image.properties(&resource), &asked.configs)?, &records)
+            });
+            let (error_code, error_message) = keep(planned, &mut records);
+            let (resource_type, resource_name) = (asked.resource_type, asked.resource_name.clone());
+            responses.push(incremental::AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name });
+        }
+        if request.validate_only {
+            records.clear();
+        }
+        let records = clear_elr::unambiguous(self.image, records);
+        Plan { records, response: incremental::IncrementalAlterConfigsResponse { responses, ..Default::default() } }
+    }
+
+    /// Plans the replacement of all settings of resources.
+    pub fn alter_configs(&mut self, request: &whole::AlterConfigsRequest) -> Plan<whole::AlterConfigsResponse> {
+        let named: Vec<(i8, &str)> = request.resources.iter().map(|r| (r.resource_type, r.resource_name.as_str())).collect();
+        let mut records = Vec::new();
+        let mut responses = Vec::new();
+        for (asked, is_twice) in request.resources.iter().zip(repeated(&named)) {
+            let planned = self.judge_resource(asked.resource_type, &asked.resource_name, is_twice).and_then(|resource| {
+                let mut after = replaced(&asked.configs)?;
+                self.restore_default_min_isr(&resource, &mut after);
+                self.settle(&resource, &after, &records)
+            });
+            let (error_code, error_message) = keep(planned, &mut records);
+            let (resource_type, resource_name) = (asked.resource_type, asked.resource_name.clone());
+            responses.push(whole::AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name });
+        }
+        if request.validate_only {
+            records.clear();
+        }
+        let records = clear_elr::unambiguous(self.image, records);
+        Plan { records, response: whole::AlterConfigsResponse { responses, ..Default::default() } }
+    }
+
+    fn judge_resource(&self, kind: i8, name: &str, is_twice: bool) -> Result<Resource, Refusal> {
+        if is_twice {
+            return Err(invalid("Each resource must appear at most once."));
+        }
+        let Some(kind) = ResourceKind::of(kind) else {
+            return Err(invalid(format!("Unknown resource type {kind}")));
+        };
+        match kind {
+            ResourceKind::Topic => {}
+            ResourceKind::Broker if name.is_empty() => {}
+            ResourceKind::Broker => self.judge_broker(name)?,
+            ResourceKind::BrokerLogger => {
+                return Err(invalid("A log level must be set with IncrementalAlterConfigs, in a request without other resources."));
+            }
+            ResourceKind::ClientMetrics if name.is_empty() => return Err(invalid("A client metrics subscription needs a name.")),
+            ResourceKind::ClientMetrics => {}
+            ResourceKind::Group if name.is_empty() => return Err(invalid("Default group resources are not allowed.")),
+            // Kafka 3.9 would write them into its snapshots with an unknown type.
+            ResourceKind::Group if self.image.features().get(METADATA_FEATURE) <= Some(&KAFKA_3_9) && self.image.has_kafka_node() => {
+                return Err(invalid("Group configs need a metadata.version of 4.0 or later while a node runs Apache Kafka."));
+            }
+            ResourceKind::Group => {}
+        }
+        Ok(Resource { kind, name: name.to_owned() })
+    }
+
+    fn judge_broker(&self, name: &str) -> Result<(), Refusal> {
+        match name.parse::<i32>() {
+            Err(_) => Err(invalid(format!("Node id must be an integer, but it is: {name}"))),
+            // In a cluster each broker judges its own before it forwards them; here anyone's come in that is known.
+            Ok(id) if id != self.config.id.0 && !self.image.brokers().contains_key(&BrokerId(id)) => {
+                Err(invalid(format!("Unexpected broker id, expected {}, but received {name}", self.config.id)))
+            }
+            Ok(_) => Ok(()),
+        }
+    }
+
+    /// The records that make `after` the settings of `resource`. `earlier` are those of the request's other resources.
+    fn settle(&mut self, resource: &Resource, after: &Properties, earlier: &[Record]) -> Result<Vec<Record>, Refusal> {
+        let current = self.image.properties(resource);
+        if *resource == Resource::all_brokers() && after.get(remote::GENERATIONS).is_some_and(|value| value == remote::TAKE_OVER) {
+            return self.take_over_bucket();
+        }
+        if let Some((name, _)) = after.iter().find(|(name, value)| remote::is_hidden(name) && current.get(*name) != Some(value)) {
+            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, format!("Only the controller sets {name}.")));
+        }
+        let (before, after) = (&without_hidden(current), &without_hidden(after));
+        if after.values().any(|value| value.len() > STRING_MAX) {
+            let words = format!("The configuration value cannot be added because it exceeds the maximum value size of {STRING_MAX} bytes.");
+            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
+        }
+        self.judge_min_isr(resource, before, after)?;
+        self.judge_settings_of(resource, before, after)?;
+        if resource.kind == ResourceKind::ClientMetrics && before.is_empty() && !after.is_empty() {
+            self.check_subscription_count(earlier)?;
+        }
+        let mut records = difference(resource, before, after);
+        records.extend(self.void_elr(resource, after));
+        if resource.kind == ResourceKind::Topic {
+            records.extend(self.tiering_records(&resource.name, after, self.image.altered_origin(), earlier));
+            records.extend(self.fence_followers(&resource.name, after));
+        }
+        Ok(records)
+    }
+
+    fn check_subscription_count(&self, earlier: &[Record]) -> Result<(), Refusal> {
+        let configs = earlier.iter().filter_map(|record| if let Record::Config(config) = record { Some(config) } else { None });
+        let added = configs.filter(|config| config.resource_type == ResourceKind::ClientMetrics.wire()).map(|config| &config.resource_name);
+        let names: SortedSet<&String> = self.image.subscriptions().map(|(name, _)| name).chain(added).collect();
+        if names.len() < SUBSCRIPTIONS_MAX {
+            return Ok(());
+        }
+        let why = format!("A cluster can have at most {SUBSCRIPTIONS_MAX} client metrics subscriptions. Delete one first.");
+        Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why))
+    }
+
+    /// Under ELR all brokers go by one minimum: see `features.rs`.
+    fn judge_min_isr(&self, resource: &Resource, before: &Properties, after: &Properties) -> Result<(), Refusal> {
+        if !self.image.has_elr() || resource.kind != ResourceKind::Broker || before.get(MIN_ISR) == after.get(MIN_ISR) {
+            return Ok(());
+        }
+        let words = if !resource.name.is_empty() {
+            "Broker-level min.insync.replicas cannot be altered while ELR is enabled."
+        } else if !after.contains_key(MIN_ISR) {
+            "Cluster-level min.insync.replicas cannot be removed while ELR is enabled."
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::new(ErrorCode::INVALID_CONFIG, words))
+    }
+
+    /// KIP-966: with a lower minimum the high watermark moves again, without those that are eligible. They are no longer from here on.
+    /// A higher one changes nothing for them, and leaves the partitions that nobody leads their way back. Which of the two it is shows when it is replayed: another
+    /// part of the same request may change the minimum, too.
+    fn void_elr(&self, resource: &Resource, after: &Properties) -> Option<Record> {
+        if mutant!(ElrOutlivesMinimum) || !self.image.has_elr() || self.image.properties(resource).get(MIN_ISR) == after.get(MIN_ISR) {
+            return None;
+        }
+        let topic_name = match resource.kind {
+            ResourceKind::Topic => resource.name.clone(),
+            ResourceKind::Broker if resource.name.is_empty() => String::new(),
+            ResourceKind::Broker | ResourceKind::BrokerLogger | ResourceKind::ClientMetrics | ResourceKind::Group => return None,
+        };
+        Some(Record::ClearElr(ClearElrRecord { topic_name }))
+    }
+
+    /// A stored config never blocks a change that does not concern it.
+    fn judge_settings_of(&self, resource: &Resource, before: &Properties, after: &Properties) -> Result<(), Refusal> {
+        match resource.kind {
+            ResourceKind::Topic => self.judge_topic_settings(&resource.name, before, after),
+            ResourceKind::Broker => self.judge_broker_settings(resource, after),
+            ResourceKind::Group => {
+                let affected = group::affected(before, after);
+                group::validate(&affected, &self.config.consumer_groups)
+                    .and_then(|()| ShareConfig::new(&self.config.fixed).validate(&affected))
+                    .and_then(|()| StreamsConfig::new(&self.config.fixed).validate(&affected))
+                    .map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
+            }
+            ResourceKind::ClientMetrics => {
+                let affected = if Subscription::parse(before).is_ok() { after } else { &changed(before, after) };
+                Subscription::parse(affected).map(drop).map_err(|(code, why)| Refusal::new(code, why))
+            }
+            ResourceKind::BrokerLogger => Ok(()),
+        }
+    }
+
+    fn judge_topic_settings(&self, topic: &str, before: &Properties, after: &Properties) -> Result<(), Refusal> {
+        if topic.is_empty() {
+            return Err(invalid("Default topic resources are not allowed."));
+        }
+        name::validate(topic).map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
+        let (layers, invalid_config) = (self.image.layers(self.config), |why| Refusal::new(ErrorCode::INVALID_CONFIG, why));
+        topic::validate_keys(&changed(before, after)).map_err(invalid_config)?;
+        if topic::lags(before, layers) != topic::lags(after, layers) {
+            topic::validate_lags(after, layers).map_err(invalid_config)?;
+        }
+        self.check_tiering(topic, self.image.remote_id(topic).map(|_| before), after)?;
+        self.judge_flushes(before, after).map_err(invalid_config)?;
+        if self.image.topic(topic).is_none() {
+            let words = format!("The topic '{topic}' does not exist.");
+            return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, words));
+        }
+        self.check_internal_configs(topic, after)
+    }
+
+    /// A topic cannot be synced more often than its brokers sync anything.
+    pub(super) fn judge_flushes(&self, before: &Properties, after: &Properties) -> Result<(), String> {
+        // A time is no promise to whoever is acknowledged, and tools set it.
+        const FLUSHES: [&str; 2] = ["flush.messages", "log.flush.interval.messages"];
+        let asks =
+            |name: &&str| after.get(*name).is_some_and(|value| value.trim() != i64::MAX.to_string() && before.get(*name) != Some(value));
+        match FLUSHES.iter().find(|name| asks(name)) {
+            Some(name) if self.config.durability == Durability::PageCache => Err(format!(
+                "{name} has no effect with log.durability=page-cache, which never syncs; brokers with log.durability=fsync sync every append"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn judge_broker_settings(&self, resource: &Resource, after: &Properties) -> Result<(), Refusal> {
+        let before = self.image.properties(resource);
+        dynamic::validate_change(before, after, !resource.name.is_empty()).map_err(invalid)?;
+        if after.iter().any(|(name, value)| security::affects_access(name) && before.get(name) != Some(value)) {
+            self.check_security_support()?;
+        }
+        self.judge_flushes(before, after).map_err(invalid)?;
+        if before.get(RETENTION) != after.get(RETENTION) {
+            topic::judge_retention(after.get(RETENTION).map(String::as_str)).map_err(invalid)?;
+        }
+        // The broker-wide defaults must go together too.
+        let current = self.image.layers(self.config);
+        let with =
+            |configs| if resource.name.is_empty() { Layers { cluster: configs, ..current } } else { Layers { broker: configs, ..current } };
+        let layers = with(after);
+        if [connections::MAX_PER_IP, connections::OVERRIDES, connections::CREATION_RATE]
+            .iter()
+            .any(|name| before.get(*name) != after.get(*name))
+        {
+            connections::validate(layers).map_err(invalid)?;
+        }
+        self.check_tiered_defaults(layers).map_err(invalid)?;
+        let none = Properties::new();
+        if topic::lags(&none, with(before)) != topic::lags(&none, layers) {
+            topic::validate_lags(&none, layers).map_err(invalid)?;
+        }
+        Ok(())
+    }
+
+    /// A node of an earlier release would forward a security config without validating it, and then ignore it.
+    fn check_security_support(&self) -> Result<(), Refusal> {
+        let brokers = self.image.brokers().iter().map(|(id, broker)| (id, &broker.features));
+        let mut nodes = brokers.chain(self.image.controllers().iter().map(|(id, controller)| (id, &controller.features)));
+        match nodes.find(|(_, features)| !features.contains_key(SECURITY_CONFIGS.0) && !is_kafka(features)) {
+            Some((id, _)) => Err(invalid(format!("Node {id} runs a version of klamm without dynamic security configs. Upgrade it first."))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The configs of a resource after the changes of an `IncrementalAlterConfigs` request.
+pub fn altered(resource: &Resource, before: &Properties, changes: &[incremental::AlterableConfig]) -> Result<Properties, Refusal> {
+    let mut after = before.clone();
+    for (name, op) in read_ops(changes)? {
+        let value = match op {
+            Op::Set(value) => Some(value),
+            Op::Delete => None,
+            Op::Append(items) => Some(append(&list_now(resource, &name, before, "APPEND")?, &items)),
+            Op::Subtract(items) => Some(subtract(&list_now(resource, &name, before, "SUBTRACT")?, &items)),
+        };
+        match value {
+            Some(value) => drop(after.insert(name, value)),
+            None => drop(after.remove(&name)),
+        }
+    }
+    Ok(after)
+}
+
+/// The configs of a resource after an `AlterConfigs` request.
+pub fn replaced(configs: &[whole::AlterableConfig]) -> Result<Properties, Refusal> {
+    judge_names(configs.iter().map(|c| c.name.as_str()))?;
+    judge_values(configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_str()))?;
+    Ok(configs.iter().filter_map(|c| Some((c.name.clone(), c.value.clone()?))).collect())
+}
+
+fn without_hidden(configs: &Properties) -> Properties {
+    configs.iter().filter(|(name, _)| !remote::is_hidden(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+fn invalid(words: impl Into<String>) -> Refusal {
+    Refusal::new(ErrorCode::INVALID_REQUEST, words)
+}
+
+fn keep(planned: Result<Vec<Record>, Refusal>, records: &mut Vec<Record>) -> (ErrorCode, Option<String>) {
+    match planned {
+        Ok(more) => {
+            records.extend(more);
+            (ErrorCode::NONE, None)
+        }
+        Err(refusal) => (refusal.code, refusal.message),
+    }
+}
+
+/// For each one whether it occurs more than once.
+fn repeated(named: &[(i8, &str)]) -> Vec<bool> {
+    let mut counts: SortedMap<(i8, &str), usize> = SortedMap::new();
+    named.iter().for_each(|one| *counts.entry(*one).or_default() += 1);
+    named.iter().map(|one| counts[one] > 1).collect()
+}
+
+fn read_ops(configs: &[incremental::AlterableConfig]) -> Result<Ops, Refusal> {
+    judge_names(configs.iter().map(|c| c.name.as_str()))?;
+    judge_values(configs.iter().filter(|c| c.config_operation != 1 && c.value.is_none()).map(|c| c.name.as_str()))?;
+    let mut ops = Ops::new();
+    for config in configs {
+        let value = config.value.clone().unwrap_or_default();
+        let op = match config.config_operation {
+            0 => Op::Set(value),
+            1 => Op::Delete,
+            2 => Op::Append(value),
+            3 => Op::Subtract(value),
+            other => return Err(invalid(format!("Unknown operations type {other}"))),
+        };
+        ops.insert(config.name.clone(), op);
+    }
+    Ok(ops)
+}
+
+fn judge_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Refusal> {
+    let mut seen = SortedSet::new();
+    for name in names {
+        if !seen.insert(name) {
+            return Err(invalid("Error due to duplicate config keys"));
+        }
+    }
+    Ok(())
+}
+
+fn judge_values<'a>(null: impl Iterator<Item = &'a str>) -> Result<(), Refusal> {
+    let null: Vec<&str> = null.collect();
+    if null.is_empty() { Ok(()) } else { Err(invalid(format!("Null value not supported for : {}", null.join(", ")))) }
+}
+
+/// The items of a list setting before it is changed: what was set, else its default.
+fn list_now(resource: &Resource, name: &str, before: &Properties, op: &str) -> Result<Vec<String>, Refusal> {
+    let (key, words): (Option<&Key>, String) = match resource.kind {
+        ResourceKind::Broker => {
+            let known = broker::key(name).or((name == dynamic::METRIC_REPORTERS.name).then_some(&dynamic::METRIC_REPORTERS));
+            let words = match known {
+                Some(_) => format!("Config value {} is not allowed for config key: {name}", op.to_lowercase()),
+                None => format!("Unknown config name: {name}"),
+            };
+            (known, words)
+        }
+        ResourceKind::Topic | ResourceKind::BrokerLogger | ResourceKind::ClientMetrics | ResourceKind::Group => {
+            (topic::key(name).map(|k| &k.key), format!("Can't {op} to key {name} because its type is not LIST."))
+        }
+    };
+    let Some(key) = key.filter(|key| key.kind == Kind::List) else {
+        return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
+    };
+    let text = before.get(name).map_or(key.default.unwrap_or_default(), String::as_str);
+    Ok(text.split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect())
+}
+
+fn append(now: &[String], items: &str) -> String {
+    let mut seen: SortedSet<&str> = now.iter().map(String::as_str).collect();
+    let added = items.split(',').filter(|item| seen.insert(item));
+    now.iter().map(String::as_str).chain(added).collect::<Vec<_>>().join(",")
+}
+
+fn subtract(now: &[String], items: &str) -> String {
+    let gone: SortedSet<&str> = items.split(',').collect();
+    now.iter().filter(|item| !gone.contains(item.as_str())).map(String::as_str).collect::<Vec<_>>().join(",")
+}
+
+fn difference(resource: &Resource, before: &Properties, after: &Properties) -> Vec<Record> {
+    let names: SortedSet<&String> = before.keys().chain(after.keys()).collect();
+    let changed = names.into_iter().filter(|name| before.get(*name) != after.get(*name));
+    let record = |name: &String| {
+        Record::Config(ConfigRecord {
+            resource_type: resource.kind.wire(),
+            resource_name: resource.name.clone(),
+            name: name.clone(),
+            value: after.get(name).cloned(),
+        })
+    };
+    changed.map(record).collect()
+}

@@ -1,0 +1,126 @@
+//! Plans DeleteTopics, by name or by id. Source: Kafka's `ControllerApis.deleteTopics`; messages confirmed on 4.3.1.
+
+use super::image::Resource;
+use super::plan::{Plan, Planner, Refusal};
+use super::record::Record;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::error::ErrorCode;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::mutant;
+use klamm_protocol::wire::api::delete_topics::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
+use klamm_protocol::wire::records::metadata::{ConfigRecord, RemoveTopicRecord};
+
+/// The most configs that one request unsets, which keeps its batch within Kafka's limit of 8 MiB.
+const UNSET_MAX: usize = 10_000;
+
+/// A topic as the request names it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Asked {
+    Name(String),
+    Id(Uuid),
+    Neither,
+    Both(String, Uuid),
+}
+
+impl Planner<'_> {
+    /// Plans the topics that exist; the others are refused one by one. `version` decides what a broker that may not delete says.
+    pub fn delete_topics(&mut self, version: i16, request: &DeleteTopicsRequest) -> Plan<DeleteTopicsResponse> {
+        let (asked, malformed): (Vec<_>, Vec<_>) =
+            all_asked(request).into_iter().partition(|one| matches!(one, Asked::Name(_) | Asked::Id(_)));
+        let mut seen = SortedSet::new();
+        let twice: SortedSet<&Asked> = asked.iter().filter(|one| !seen.insert(*one)).collect();
+        let found: Vec<_> =
+            seen.iter().copied().chain(&malformed).map(|one| (one, self.find_deletable(version, one, twice.contains(&one)))).collect();
+        let by_id: SortedSet<Uuid> =
+            found.iter().filter(|(one, _)| matches!(one, Asked::Id(_))).filter_map(|(_, f)| Some(f.as_ref().ok()?.1)).collect();
+        let by_name: SortedSet<Uuid> =
+            found.iter().filter(|(one, _)| matches!(one, Asked::Name(_))).filter_map(|(_, f)| Some(f.as_ref().ok()?.1)).collect();
+        let mut records = Vec::new();
+        let (mut responses, mut unset) = (Vec::new(), Vec::new());
+        for (one, found) in found {
+            let id = found.as_ref().map_or(Uuid::ZERO, |(_, id)| *id);
+            let is_both = by_id.contains(&id) && by_name.contains(&id);
+            match one {
+                // A topic that is asked for both ways stays, and is answered once.
+                Asked::Id(_) if is_both => {}
+                Asked::Name(name) if is_both || twice.contains(&&Asked::Id(id)) => responses.push(named_twice(name, id)),
+                Asked::Name(_) | Asked::Id(_) | Asked::Neither | Asked::Both(..) => {
+                    records.extend(found.as_ref().ok().map(|(_, id)| Record::RemoveTopic(RemoveTopicRecord { topic_id: *id })));
+                    unset.extend(found.iter().flat_map(|(name, _)| self.unset_configs(name)).take(UNSET_MAX - unset.len()));
+                    responses.push(result(one, found));
+                }
+            }
+        }
+        records.extend(unset);
+        Plan { records, response: DeleteTopicsResponse { responses, ..Default::default() } }
+    }
+
+    /// When Kafka replays a topic's creation and deletion together, it keeps the configs, and gives them to the next topic of that name.
+    pub(super) fn unset_configs(&self, topic: &str) -> Vec<Record> {
+        let resource = Resource::topic(topic);
+        let unset = |name: &String| ConfigRecord {
+            resource_type: resource.kind.wire(),
+            resource_name: topic.to_owned(),
+            name: name.clone(),
+            value: None,
+        };
+        self.image.properties(&resource).keys().filter(|_| !mutant!(SettingsOutlive)).map(unset).map(Record::Config).collect()
+    }
+
+    fn find_deletable(&self, version: i16, asked: &Asked, is_twice: bool) -> Result<(String, Uuid), Refusal> {
+        let key = klamm_config::broker::key("delete.topic.enable").expect("the key is in the table");
+        if self.image.layers(self.config).of(key).0.as_deref() != Some("true") {
+            return Err(match version {
+                ..3 => Refusal::new(ErrorCode::INVALID_REQUEST, "Topic deletion is disabled."),
+                _ => Refusal::new(ErrorCode::TOPIC_DELETION_DISABLED, "Topic deletion is disabled."),
+            });
+        }
+        let no = |words: &str| Err(Refusal::new(ErrorCode::INVALID_REQUEST, words));
+        let (topic, unknown) = match asked {
+            Asked::Neither => return no("Neither topic name nor id were specified."),
+            Asked::Both(..) => return no("You may not specify both topic name and topic id."),
+            Asked::Name(_) if is_twice => return no("Duplicate topic name."),
+            Asked::Id(_) if is_twice => return no("Duplicate topic id."),
+            Asked::Name(name) => (self.image.topic(name), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+            Asked::Id(id) => (self.image.topic_by_id(*id), ErrorCode::UNKNOWN_TOPIC_ID),
+        };
+        match topic {
+            Some(topic) => {
+                self.protect_internal_topic(&topic.name, "Deleting it would erase the state of all its groups or transactions")?;
+                Ok((topic.name.to_string(), topic.id))
+            }
+            None if unknown == ErrorCode::UNKNOWN_TOPIC_ID => Err(Refusal::new(unknown, "This server does not host this topic ID.")),
+            None => Err(Refusal::new(unknown, "This server does not host this topic-partition.")),
+        }
+    }
+}
+
+fn all_asked(request: &DeleteTopicsRequest) -> Vec<Asked> {
+    let by_name = request.topic_names.iter().cloned().map(Asked::Name);
+    let by_either = request.topics.iter().map(|topic| match (&topic.name, topic.topic_id) {
+        (Some(name), Uuid::ZERO) => Asked::Name(name.clone()),
+        (Some(name), id) => Asked::Both(name.clone(), id),
+        (None, Uuid::ZERO) => Asked::Neither,
+        (None, id) => Asked::Id(id),
+    });
+    by_name.chain(by_either).collect()
+}
+
+fn named_twice(name: &str, topic_id: Uuid) -> DeletableTopicResult {
+    let words = "The provided topic name maps to an ID that was already supplied.";
+    let (error_code, error_message) = (ErrorCode::INVALID_REQUEST, Some(words.to_owned()));
+    DeletableTopicResult { name: Some(name.to_owned()), topic_id, error_code, error_message }
+}
+
+fn result(asked: &Asked, found: Result<(String, Uuid), Refusal>) -> DeletableTopicResult {
+    let (name, topic_id) = match asked {
+        Asked::Name(name) => (Some(name.clone()), Uuid::ZERO),
+        Asked::Id(id) => (None, *id),
+        Asked::Neither => (None, Uuid::ZERO),
+        Asked::Both(name, id) => (Some(name.clone()), *id),
+    };
+    match found {
+        Ok((name, id)) => DeletableTopicResult { name: Some(name), topic_id: id, error_code: ErrorCode::NONE, error_message: None },
+        Err(refusal) => DeletableTopicResult { name, topic_id, error_code: refusal.code, error_message: refusal.message },
+    }
+}

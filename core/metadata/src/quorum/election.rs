@@ -1,0 +1,67 @@
+//! A voter's durable election state: the latest epoch, its leader, and the vote cast in it. Stored in Kafka's `quorum-state` file.
+
+use super::voters::Replica;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Uuid};
+use serde_json::{Map, Value};
+use std::fmt::Write as _;
+
+/// The durable state of elections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Election {
+    /// The newest epoch known.
+    pub epoch: LeaderEpoch,
+    /// Who leads it, if that is known. Once known, an epoch's leader is not forgotten.
+    pub leader: Option<BrokerId>,
+    /// Whom this node voted for in that epoch.
+    pub voted: Option<Replica>,
+    /// The node has started with an empty log, and has not caught up with a leader since. Kafka ignores this field.
+    pub is_catching_up: bool,
+}
+
+/// Bytes that are no `quorum-state`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct BadElection {
+    /// What is wrong with them.
+    pub why: String,
+}
+
+impl Election {
+    /// The file's content, as Kafka's version 1 has it.
+    #[must_use]
+    pub fn encode(&self) -> String {
+        let id = |id: Option<BrokerId>| id.map_or(-1, |id| id.0);
+        let (voted, directory) = (self.voted.map(|(id, _)| id), self.voted.map_or(Uuid::ZERO, |(_, directory)| directory));
+        let flag = if self.is_catching_up { "\"klammCatchingUp\":true," } else { "" };
+        let mut text = String::new();
+        write!(
+            text,
+            "{{\"leaderId\":{},\"leaderEpoch\":{},\"votedId\":{},\"votedDirectoryId\":\"{directory}\",{flag}\"data_version\":1}}",
+            id(self.leader),
+            self.epoch,
+            id(voted)
+        )
+        .expect("a string grows");
+        text
+    }
+
+    /// Reads the file, of version 0 or 1. Unknown keys are passed over.
+    pub fn decode(text: &str) -> Result<Self, BadElection> {
+        let fields: Map<String, Value> = serde_json::from_str(text).map_err(|e| BadElection { why: e.to_string() })?;
+        let number = |key: &str, missing: i32| match fields.get(key) {
+            None => Ok(missing),
+            Some(value) => {
+                let number = value.as_i64().or_else(|| value.as_str()?.parse().ok()).and_then(|number| i32::try_from(number).ok());
+                number.ok_or_else(|| BadElection { why: format!("{key} is {value}, not a number") })
+            }
+        };
+        let id = |key| number(key, -1).map(|id| (id >= 0).then_some(BrokerId(id)));
+        let epoch = number("leaderEpoch", -1)?;
+        if epoch < 0 {
+            return Err(BadElection { why: format!("leaderEpoch is {epoch}") });
+        }
+        let directory = fields.get("votedDirectoryId").map_or(Some(Uuid::ZERO), |value| Uuid::parse(value.as_str()?));
+        let directory = directory.ok_or_else(|| BadElection { why: "votedDirectoryId is not an id".into() })?;
+        let is_catching_up = fields.get("klammCatchingUp") == Some(&Value::Bool(true));
+        Ok(Self { epoch: LeaderEpoch(epoch), leader: id("leaderId")?, voted: id("votedId")?.map(|id| (id, directory)), is_catching_up })
+    }
+}

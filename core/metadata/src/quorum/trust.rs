@@ -1,0 +1,123 @@
+//! How far a voter's log counts in an election (docs/adr/0027).
+//!
+//! Raft assumes that a voter keeps all that it has acknowledged. One that starts on an empty disk or an old copy has not, and cannot know it. So
+//! a candidate asks for more than a majority of pre-votes until a voter has been in contact with a leader.
+
+use super::role::Role;
+use super::{Election, Quorum};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::time::Instant;
+use klamm_protocol::{mutant, probe};
+use std::time::Duration;
+
+/// A restarted majority waits this many fetch timeouts for the other voters.
+const GRACE_FETCH_TIMEOUTS: u32 = 5;
+/// Well below the default of `initial.broker.registration.timeout.ms`, after which a broker exits.
+const GRACE_MAX: Duration = Duration::from_secs(20);
+
+/// What is known about a voter's log. The numbers are sent in the response to a pre-vote.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Trust {
+    /// The process has led, or has caught up with a leader. Kafka and older releases always count as this.
+    #[default]
+    Current = 0,
+    /// The process has only what it found on its disk.
+    Restarted = 1,
+    /// The node started with an empty log, and has not caught up. A part of the log is no more proof, so this outlasts a restart.
+    Empty = 2,
+    /// The node has another directory than the voter had. It has no vote, and no records that count.
+    Replaced = 3,
+}
+
+impl Trust {
+    pub(super) fn from_wire(number: i8) -> Self {
+        match number {
+            1 => Self::Restarted,
+            2 => Self::Empty,
+            _ => Self::Current,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Grace {
+    #[default]
+    NotBegun,
+    Until(Instant),
+    Over,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Trusts {
+    own: Trust,
+    /// From each voter's last response to a pre-vote.
+    peers: SortedMap<BrokerId, Trust>,
+    grace: Grace,
+}
+
+impl Trusts {
+    pub(super) fn new(election: Election) -> Self {
+        Self { own: if election.is_catching_up { Trust::Empty } else { Trust::Current }, ..Self::default() }
+    }
+
+    pub(super) fn own(&self) -> Trust {
+        self.own
+    }
+
+    pub(super) fn set_peer(&mut self, id: BrokerId, trust: Trust) {
+        self.peers.insert(id, trust);
+    }
+
+    fn of(&self, id: BrokerId) -> Trust {
+        self.peers.get(&id).copied().unwrap_or_default()
+    }
+}
+
+impl Quorum {
+    /// The log comes from a disk, which may be new or an old copy. Call this after `set_floor`.
+    pub fn distrust_log(&mut self) {
+        if self.tail.end.max(self.floor.1) > Offset::ZERO && !self.election.is_catching_up {
+            self.trusts.own = Trust::Restarted;
+        } else if !mutant!(EmptyVotersElect) {
+            self.trusts.own = Trust::Empty;
+        }
+    }
+
+    /// This node has all that a leader has committed.
+    pub fn trust_log(&mut self) {
+        self.trusts.own = Trust::Current;
+        self.save(self.election);
+    }
+
+    /// Whether the pre-votes of `granting` allow this node to start an election.
+    pub(super) fn are_sufficient(&self, granting: &[BrokerId]) -> bool {
+        if !self.is_majority(granting.iter().copied()) {
+            return false;
+        }
+        let is_unanimous = self.others().iter().all(|id| granting.contains(id) || self.trusts.of(*id) == Trust::Replaced);
+        let has_current = self.trusts.own == Trust::Current || granting.iter().any(|id| self.trusts.of(*id) == Trust::Current);
+        is_unanimous || (self.have_logs(granting) && (has_current || matches!(self.trusts.grace, Grace::Over)))
+    }
+
+    /// Whether this node and `granting` are a majority without the empty voters.
+    fn have_logs(&self, granting: &[BrokerId]) -> bool {
+        let peers = granting.iter().filter(|id| self.voters().get(**id).is_some() && self.trusts.of(**id) != Trust::Empty);
+        peers.count() + usize::from(self.is_voter() && self.trusts.own != Trust::Empty) >= self.voters().majority()
+    }
+
+    /// The grace period begins when a majority has first granted its pre-votes. The retries to the other voters notice its end.
+    pub(super) fn update_grace(&mut self, now: Instant) {
+        let Role::Prospective(prospective) = &self.role else { return };
+        match self.trusts.grace {
+            Grace::NotBegun if self.have_logs(&prospective.ballots.presumed_yes().collect::<Vec<_>>()) => {
+                self.trusts.grace = Grace::Until(now.after(GRACE_MAX.min(self.config.fetch_timeout * GRACE_FETCH_TIMEOUTS)));
+            }
+            Grace::Until(end) if end <= now && self.trusts.own != Trust::Current => {
+                probe!("a restarted majority stops waiting for the other voters");
+                self.trusts.grace = Grace::Over;
+            }
+            Grace::NotBegun | Grace::Until(_) | Grace::Over => {}
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Decides whether a principal may perform an operation, with the semantics of Kafka's `StandardAuthorizer` (KIP-801).
+
+use super::Identity;
+use super::acl::{Acl, Acls, CLUSTER_NAME, EVERYONE, Entries, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use super::policy::{Policy, Registered};
+use klamm_config::Properties;
+use klamm_protocol::mutant;
+use std::net::IpAddr;
+
+/// The key that enables authorization.
+pub const AUTHORIZER: &str = "authorizer.class.name";
+/// Its only supported value.
+pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+/// The key of the principals that may do everything, separated by semicolons.
+pub const SUPER_USERS: &str = "super.users";
+/// The key that opens the resources to which no ACL applies.
+pub const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
+
+/// Why a node refuses to serve, and what the operator can do.
+pub const MISSING_AUTHORIZER: &str = "the cluster has ACLs, but this node has no authorizer and would give every client full access. \
+    Set authorizer.class.name and super.users as on the other nodes. To turn ACLs off on purpose, remove all of them first \
+    (`klamm acl list`, `klamm acl remove`), and then set authorizer.class.name to an empty value on every node";
+
+/// The static part of authorization. The ACLs are in the metadata.
+#[derive(Clone, Debug, Default)]
+pub struct Authorizer {
+    /// Of this node's file.
+    own: Policy,
+    /// For everything else than the next.
+    agreed: Policy,
+    /// For `ClusterAction`, and for describing the cluster, which shows the operator where nodes disagree.
+    seconded: Policy,
+}
+
+impl Authorizer {
+    /// Reads the properties of a node that knows no others.
+    #[must_use]
+    pub fn new(fixed: &Properties) -> Self {
+        Self::in_cluster(Policy::new(fixed), &[], false)
+    }
+
+    pub(crate) fn in_cluster(own: Policy, registered: &Registered, has_acls: bool) -> Self {
+        Self { agreed: own.agreed(registered, has_acls), seconded: own.seconded(registered), own }
+    }
+
+    /// Whether requests are authorized, because this node or another has an authorizer.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        self.agreed.is_enabled()
+    }
+
+    /// Whether this node's own configuration has an authorizer.
+    #[must_use]
+    pub fn is_configured(&self) -> bool {
+        self.own.is_enabled()
+    }
+
+    /// Whether ACLs apply to this principal.
+    #[must_use]
+    pub fn restricts(&self, identity: &Identity) -> bool {
+        self.agreed.restricts(identity)
+    }
+
+    /// Whether only the settings of other nodes keep this principal from acting as a node. `acls` is `None` until they are loaded.
+    pub fn is_node_by_own_file(&self, acls: Option<&Acls>, identity: &Identity) -> bool {
+        if !self.own.restricts(identity) {
+            return self.restricts(identity);
+        }
+        let is_allowed = |acls| Self::decide(&self.own, acls, identity, Operation::CLUSTER_ACTION, ResourceType::CLUSTER, CLUSTER_NAME);
+        self.own.allows_by_default() != self.agreed.allows_by_default() && acls.is_some_and(is_allowed)
+    }
+
+    /// Whether the operation is allowed. A denying ACL wins over all allowing ones.
+    #[must_use]
+    pub fn allows(&self, acls: &Acls, identity: &Identity, operation: Operation, resource: ResourceType, name: &str) -> bool {
+        let is_seconded = resource == ResourceType::CLUSTER && [Operation::CLUSTER_ACTION, Operation::DESCRIBE].contains(&operation);
+        Self::decide(&self.agreed, acls, identity, operation, resource, name)
+            || (is_seconded && Self::decide(&self.seconded, acls, identity, operation, resource, name))
+    }
+
+    /// Whether the principal may remove a broker. The registered settings of that broker must not be able to prevent it.
+    pub fn allows_unregistering(&self, acls: &Acls, identity: &Identity) -> bool {
+        Self::decide(&self.seconded, acls, identity, Operation::ALTER, ResourceType::CLUSTER, CLUSTER_NAME)
+    }
+
+    fn decide(policy: &Policy, acls: &Acls, identity: &Identity, operation: Operation, resource: ResourceType, name: &str) -> bool {
+        if !policy.restricts(identity) {
+            return true;
+        }
+        let (mut has_acls, mut is_allowed) = (false, false);
+        for entries in acls.applying_to(resource, name) {
+            has_acls = true;
+            for acl in of_identity(entries, identity).filter(|acl| covers(acl, operation)) {
+                if acl.permission == Permission::ALLOW {
+                    is_allowed = true;
+                } else if !mutant!(DenyIgnored) {
+                    return false;
+                }
+            }
+        }
+        if has_acls { is_allowed } else { policy.allows_by_default() }
+    }
+
+    /// Whether the principal may be allowed anything at all. Reads every ACL.
+    #[must_use]
+    pub fn allows_anything(&self, acls: &Acls, identity: &Identity) -> bool {
+        let resources = [ResourceType::TOPIC, ResourceType::GROUP, ResourceType::CLUSTER];
+        let mut own = resources.into_iter().flat_map(|resource| acls.of_type(resource)).flat_map(|entries| of_identity(entries, identity));
+        // No literal ACL has a NUL in its name, so this finds super users and `allow.everyone.if.no.acl.found`.
+        let is_open = |resource| self.allows(acls, identity, Operation::DESCRIBE, resource, "\0");
+        resources.into_iter().any(is_open) || own.any(|acl| acl.permission == Permission::ALLOW)
+    }
+
+    /// Whether there is any topic that the principal may write to (KIP-679). Reads every topic pattern once.
+    pub fn allows_some_write(&self, acls: &Acls, identity: &Identity) -> bool {
+        let may_write = |name: &str| self.allows(acls, identity, Operation::WRITE, ResourceType::TOPIC, name);
+        // No topic has a NUL in its name, so only wildcards and prefixes apply to these two.
+        let is_usable =
+            |acl: &Acl| if acl.pattern == PatternType::PREFIXED { may_write(&format!("{}\0", acl.name)) } else { may_write(&acl.name) };
+        may_write("\0")
+            || acls
+                .of_type(ResourceType::TOPIC)
+                .flat_map(|entries| of_identity(entries, identity))
+                .any(|acl| acl.permission == Permission::ALLOW && covers(acl, Operation::WRITE) && is_usable(acl))
+    }
+}
+
+fn of_identity<'a>(entries: &'a Entries, identity: &'a Identity) -> impl Iterator<Item = &'a Acl> {
+    let of_principal = |principal: &'a str| {
+        let first = entries.partition_point(|(acl, _)| acl.principal.as_str() < principal);
+        entries[first..].iter().map(|(acl, _)| &**acl).take_while(move |acl| acl.principal == principal)
+    };
+    let is_host = |acl: &&Acl| acl.host == WILDCARD || acl.host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical() == identity.ip());
+    of_principal(identity.principal()).chain(of_principal(EVERYONE)).filter(is_host)
+}
+
+/// Only allowing ACLs imply other operations.
+fn covers(acl: &Acl, operation: Operation) -> bool {
+    let is_implied = match operation {
+        Operation::DESCRIBE => [Operation::READ, Operation::WRITE, Operation::DELETE, Operation::ALTER].contains(&acl.operation),
+        Operation::DESCRIBE_CONFIGS => acl.operation == Operation::ALTER_CONFIGS,
+        _ => false,
+    };
+    acl.operation == operation || acl.operation == Operation::ALL || (is_implied && acl.permission == Permission::ALLOW)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use klamm_protocol::id::Uuid;
+    use proptest::prelude::*;
+
+    fn acl() -> impl Strategy<Value = Acl> {
+        let one_of = |values: &'static [&'static str]| proptest::sample::select(values).prop_map(str::to_owned);
+        let (principals, hosts) = (one_of(&["User:a", "User:b", "User:*"]), one_of(&["*", "*", "10.0.0.1", "10.0.0.2"]));
+        let names = one_of(&["*", "a", "aa", "ab", "aba", "abb", "b", "ba", "é"]);
+        (3..5_i8, names, principals, hosts, 2..9_i8, 2..4_i8).prop_map(|(pattern, name, principal, host, operation, permission)| Acl {
+            resource: ResourceType::TOPIC,
+            pattern: PatternType(pattern),
+            name,
+            principal,
+            host,
+            operation: Operation(operation),
+            permission: Permission(permission),
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn the_index_decides_like_a_scan_of_all_acls(
+            mut all in proptest::collection::vec(acl(), 0..24),
+            name in proptest::sample::select(&["a", "ab", "abb", "abc", "ac", "bb", "c", "è", "éa", ""][..]),
+            operation in (3..9_i8).prop_map(Operation),
+            allows_by_default: bool,
+        ) {
+            let mut acls = Acls::default();
+            (0..).zip(&all).for_each(|(id, acl)| acls.insert(Uuid([id; 16]), acl.clone()));
+            let kept = all.len() * 2 / 3;
+            (0..).zip(&all).skip(kept).for_each(|(id, acl)| assert_eq!(acls.remove(Uuid([id; 16])).as_deref(), Some(acl)));
+            all.truncate(kept);
+            all.retain(|acl| if acl.pattern == PatternType::PREFIXED { name.starts_with(&acl.name) } else { acl.name == name || acl.name == "*" });
+            let has = |permission| {
+                all.iter().any(|acl| acl.permission == permission && acl.principal != "User:b" && acl.host != "10.0.0.2" && covers(acl, operation))
+            };
+            let expected = if all.is_empty() { allows_by_default } else { has(Permission::ALLOW) && !has(Permission::DENY) };
+            let fixed = [(AUTHORIZER, STANDARD_AUTHORIZER.to_owned()), (ALLOW_EVERYONE, allows_by_default.to_string())];
+            let authorizer = Authorizer::new(&fixed.map(|(key, value)| (key.to_owned(), value)).into());
+            let identity = Identity::user("a", [10, 0, 0, 1].into());
+            prop_assert_eq!(authorizer.allows(&acls, &identity, operation, ResourceType::TOPIC, name), expected);
+        }
+    }
+}

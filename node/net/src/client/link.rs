@@ -1,0 +1,78 @@
+//! One client connection: connects, writes requests in order, and returns the responses. The state machine owns all timeouts.
+
+use crate::buffer_pool::Pool;
+use crate::connector::Connector;
+use crate::framing::Frames;
+use crate::in_flight::{self, Ask, Opens};
+use klamm_protocol::Response;
+use klamm_protocol::address::Address;
+use klamm_protocol::id::{CallId, ConnId};
+use klamm_sys::net::{self, Reader, Writer};
+use std::io;
+use std::sync::atomic::AtomicU64;
+use tokio::sync::mpsc;
+
+/// What a connection tells its driver.
+#[derive(Debug)]
+pub(super) enum News {
+    Connected {
+        conn: ConnId,
+    },
+    Closed {
+        conn: ConnId,
+        error: io::Error,
+    },
+    Answer {
+        call: CallId,
+        response: Box<Response>,
+    },
+    /// It has no answer, and has left.
+    Written {
+        call: CallId,
+    },
+}
+
+/// Runs a connection until it breaks, or the driver lets go of `asks`.
+pub(super) async fn run(
+    conn: ConnId,
+    (to, connector): (Address, Connector),
+    client_id: String,
+    mut asks: mpsc::UnboundedReceiver<Ask>,
+    news: mpsc::UnboundedSender<News>,
+) {
+    // The driver may close it before it stands.
+    let connected = tokio::select! {
+        biased;
+        connected = connect(&to, &connector) => connected,
+        None = asks.recv() => return,
+    };
+    let ended = async {
+        let (reader, writer) = connected?;
+        drop(news.send(News::Connected { conn }));
+        let (opens, moves) = (Opens::default(), AtomicU64::new(0));
+        let left = |call| drop(news.send(News::Written { call }));
+        tokio::select! {
+            biased;
+            ended = in_flight::Requests::new(writer, &client_id, &opens).write_all(connector.session(), &mut asks, |_| true, left) => ended,
+            ended = read(Frames::new(reader, &moves, Pool::default()), &opens, &news) => ended,
+        }
+    };
+    if let Err(error) = ended.await {
+        drop(news.send(News::Closed { conn, error }));
+    }
+}
+
+async fn connect(to: &Address, connector: &Connector) -> io::Result<(Reader, Writer)> {
+    connector.secure(&to.host, net::connect_any(&net::resolve(&to.to_string()).await?).await?).await
+}
+
+async fn read(mut frames: Frames<'_>, opens: &Opens, news: &mpsc::UnboundedSender<News>) -> io::Result<()> {
+    loop {
+        let len = in_flight::length(&mut frames).await?;
+        let frame = frames.body(len).await?;
+        let Some((call, response)) = opens.next()?.decode(frame).await? else { continue };
+        if news.send(News::Answer { call, response: Box::new(response) }).is_err() {
+            return Ok(());
+        }
+    }
+}

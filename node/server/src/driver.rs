@@ -1,0 +1,445 @@
+//! The loop around the core: the one task that decides. Takes inputs in batches, and starts the effects in the order they come.
+//!
+//! Never waits for an effect: connections, calls to other nodes and the store have tasks of their own, and say when they are done.
+
+use crate::connection_limits::DynamicLimits;
+use crate::observer::{self, Activity};
+use crate::outcomes::OutcomeReceiver;
+use crate::peer::{News, Peers};
+use crate::remote::Bucket;
+use crate::security::audit;
+use crate::security::{DynamicSecurity, Security};
+use crate::slow_lane::Admission;
+use crate::storage::StoreQueues;
+use bytes::Bytes;
+use klamm_core::broker::io::{Halt, Level};
+use klamm_core::broker::{Broker, Effect, Input, ProduceEvent, RecordCheck, SecurityEvent, View};
+use klamm_log::store::op::StoreOp;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{ConnId, CorrelationId, ListenerId, Ticket};
+use klamm_protocol::mutant;
+use klamm_protocol::probe::IS_SIMULATED;
+use klamm_protocol::time::Instant;
+use klamm_protocol::{Request, Response};
+use klamm_sys::clock::Clock;
+use klamm_sys::limiter::{Charge, Limiter};
+use klamm_sys::logging;
+use std::collections::VecDeque;
+use std::fmt;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tracing::{error, info, warn};
+
+/// Inputs that wait for their turn; whoever has more waits.
+pub(crate) const EVENTS_MAX: usize = 1024;
+/// Inputs taken at once, before the clock is read again.
+const AT_ONCE: usize = 256;
+/// How long requests are decided without a break, in which connections on the same thread encode and send the responses.
+const SLICE: Duration = Duration::from_millis(2);
+
+/// What connections tell the driver.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// A connection is there. `user` is who its client certificate names.
+    Opened { conn: ConnId, listener: ListenerId, peer: SocketAddr, user: Option<String>, link: Link },
+    /// A produce request. `charge` is held until the store has written its batches.
+    Produce { conn: ConnId, input: Input, charge: Charge },
+    /// Any other request.
+    Request { conn: ConnId, input: Input, admission: Admission },
+    /// Something for the core.
+    Input(Input),
+    /// Somebody wants to see the core.
+    Look(Look),
+}
+
+/// The driver's end of a connection.
+#[derive(Debug)]
+pub(crate) struct Link {
+    out: mpsc::UnboundedSender<Out>,
+    checks: mpsc::UnboundedSender<Box<RecordCheck>>,
+    /// The memory of its undecided produce requests, oldest first.
+    undecided: VecDeque<Charge>,
+}
+
+impl Link {
+    pub(crate) fn new(out: mpsc::UnboundedSender<Out>, checks: mpsc::UnboundedSender<Box<RecordCheck>>) -> Self {
+        Self { out, checks, undecided: VecDeque::new() }
+    }
+}
+
+/// What is to be done with a look at the core: it holds up everybody, so it takes what it needs and goes.
+pub(crate) struct Look(pub(crate) Box<dyn FnOnce(View<'_>) + Send>);
+
+impl fmt::Debug for Look {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Look")
+    }
+}
+
+/// What goes to a connection. Bounded by the requests that it has under way.
+#[derive(Debug)]
+pub(crate) enum Out {
+    /// An answer.
+    Reply { correlation: CorrelationId, version: i16, body: Box<Response> },
+    /// The place of a request without an answer is free.
+    Done,
+    /// An answer that the connection itself made.
+    Aside { frame: Bytes },
+    /// The client has logged in with SASL.
+    Authenticated,
+    /// Stop reading, or go on.
+    Mute { muted: bool },
+    /// Close, after what is before this.
+    Close { why: &'static str },
+}
+
+/// The queues of a driver.
+pub(crate) struct Inbox {
+    pub(crate) events: mpsc::Receiver<Event>,
+    pub(crate) stored: OutcomeReceiver,
+    pub(crate) news: mpsc::UnboundedReceiver<News>,
+    pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) limits: DynamicLimits,
+}
+
+pub(crate) struct Driver {
+    broker: Broker,
+    clock: Clock,
+    conns: SortedMap<ConnId, Link>,
+    peers: Peers,
+    store: StoreQueues,
+    bucket: Option<Arc<dyn Bucket>>,
+    /// The memory of the produce requests whose batches the store is writing, by append.
+    appending: SortedMap<Ticket, Arc<Vec<Charge>>>,
+    unsent_records: Limiter,
+    security: Security,
+    dynamic: DynamicSecurity,
+    /// For the outcomes of verifications and validations. It also keeps the queue open when no connection and no listener is left.
+    events: mpsc::Sender<Event>,
+    /// When the core was last given an input.
+    last_input: Instant,
+}
+
+/// What made the driver turn.
+enum Turn {
+    Stored,
+    News,
+    Events,
+    Deadline,
+    Stop,
+}
+
+impl Driver {
+    pub(crate) fn new(
+        mut broker: Broker,
+        clock: Clock,
+        peers: Peers,
+        store: StoreQueues,
+        unsent_records: Limiter,
+        (security, dynamic): (Security, DynamicSecurity),
+        events: mpsc::Sender<Event>,
+    ) -> Self {
+        if !IS_SIMULATED {
+            // Only the invariant checks need to know which replicas have changed. This ends the tracking.
+            broker.touch_all();
+        }
+        let (conns, appending) = (SortedMap::new(), SortedMap::new());
+        Self {
+            broker,
+            clock,
+            conns,
+            peers,
+            store,
+            bucket: None,
+            appending,
+            unsent_records,
+            security,
+            dynamic,
+            events,
+            last_input: Instant(0),
+        }
+    }
+
+    /// Enables tiered storage.
+    pub(crate) fn set_bucket(&mut self, bucket: Arc<dyn Bucket>) {
+        self.broker.enable_bucket();
+        self.bucket = Some(bucket);
+    }
+
+    /// Runs until the core says halt; says why.
+    pub(crate) async fn run(&mut self, inbox: Inbox) -> Halt {
+        let halt = self.take_inputs(inbox).await;
+        self.store.flush();
+        halt
+    }
+
+    async fn take_inputs(&mut self, mut inbox: Inbox) -> Halt {
+        let mut alarm = Alarm::default();
+        let mut news = Vec::with_capacity(AT_ONCE);
+        let mut events = Vec::with_capacity(AT_ONCE);
+        if let Some(halt) = self.settle() {
+            return halt;
+        }
+        loop {
+            self.store.flush();
+            inbox.limits.refresh(self.broker.view());
+            // A stalled directory takes no more records, so what it holds is bounded. The budget is needed for other requests.
+            for ticket in self.broker.view().stalled_appends() {
+                self.appending.remove(&ticket);
+            }
+            alarm.set(&self.clock, self.broker.deadline().map(|(at, _)| at));
+            let turn = wait(&mut inbox, &mut alarm, &mut news, &mut events).await;
+            self.broker.fetch_from_files(self.unsent_records.is_exceeded());
+            for (ticket, outcome) in inbox.stored.take() {
+                self.appending.remove(&ticket);
+                if let Some(halt) = self.input(Input::Stored { ticket, outcome }) {
+                    return halt;
+                }
+            }
+            let halt = match turn {
+                Turn::Stored => None,
+                Turn::News => news.drain(..).find_map(|news| self.news(news)),
+                Turn::Events => self.events(&mut events).await,
+                Turn::Deadline => self.input(Input::Tick),
+                Turn::Stop => self.input(Input::Stop),
+            };
+            if let Some(halt) = halt {
+                return halt;
+            }
+        }
+    }
+
+    pub(crate) fn broker_epoch(&self) -> Option<i64> {
+        self.broker.view().intact_broker_epoch()
+    }
+
+    async fn events(&mut self, events: &mut Vec<Event>) -> Option<Halt> {
+        let mut slice_start = self.clock.at();
+        for event in events.drain(..) {
+            if let Some(halt) = self.event(event) {
+                return Some(halt);
+            }
+            if self.last_input.since(slice_start) >= SLICE {
+                self.store.flush();
+                tokio::task::yield_now().await;
+                slice_start = self.clock.at();
+            }
+        }
+        None
+    }
+
+    fn event(&mut self, event: Event) -> Option<Halt> {
+        match event {
+            Event::Opened { conn, listener, peer, user, link } => {
+                self.conns.insert(conn, link);
+                self.decide(Input::Opened { conn, listener, peer });
+                user.iter().for_each(|user| self.broker.set_certificate_name(conn, user));
+                self.settle()
+            }
+            Event::Produce { conn, input, charge } => {
+                self.conns.get_mut(&conn)?.undecided.push_back(charge);
+                self.decide(input);
+                self.broker.charge_request_time(conn, self.clock.at().since(self.last_input));
+                self.settle()
+            }
+            Event::Request { conn, input, admission } => {
+                // The level can also be changed over HTTP.
+                if let Input::Request { body: Request::DescribeConfigs(_), .. } = input {
+                    logging::level().into_iter().for_each(|level| self.broker.set_log_level(level.to_uppercase()));
+                }
+                self.decide(input);
+                let took = self.clock.at().since(self.last_input);
+                self.broker.charge_request_time(conn, took);
+                admission.finish(took);
+                self.settle()
+            }
+            Event::Input(input) => {
+                if let Input::Closed { conn } = input
+                    && !mutant!(ConnectionLeaks)
+                {
+                    self.conns.remove(&conn);
+                }
+                self.input(input)
+            }
+            Event::Look(Look(look)) => {
+                look(self.broker.view());
+                None
+            }
+        }
+    }
+
+    fn news(&mut self, news: News) -> Option<Halt> {
+        self.peers.news(self.clock.now().at, news);
+        self.answers()
+    }
+
+    fn input(&mut self, input: Input) -> Option<Halt> {
+        self.decide(input);
+        self.settle()
+    }
+
+    fn decide(&mut self, input: Input) {
+        observer::notify(self.broker.view(), Activity::Input(&input));
+        let now = self.clock.now();
+        self.last_input = now.at;
+        self.broker.handle_input(now, input);
+    }
+
+    /// Starts all effects, and those of the answers that follow at once: a call that is given up takes others with it.
+    fn settle(&mut self) -> Option<Halt> {
+        self.drain().or_else(|| self.answers())
+    }
+
+    fn answers(&mut self) -> Option<Halt> {
+        while let Some(answer) = self.peers.answer() {
+            self.decide(answer);
+            if let Some(halt) = self.drain() {
+                return Some(halt);
+            }
+        }
+        None
+    }
+
+    /// Starts the record checks that the core asks for. Returns the memory of the produce requests that it has decided.
+    fn drain_produce(&mut self) -> Option<Arc<Vec<Charge>>> {
+        let mut decided = Vec::new();
+        while let Some(event) = self.broker.poll_produce() {
+            match event {
+                ProduceEvent::Check { conn, check } => drop(self.conns.get(&conn).map(|link| link.checks.send(check))),
+                ProduceEvent::Decided { conn } => decided.extend(self.conns.get_mut(&conn).and_then(|link| link.undecided.pop_front())),
+            }
+        }
+        (!decided.is_empty()).then(|| Arc::new(decided))
+    }
+
+    fn drain_security(&mut self) {
+        self.dynamic.refresh(self.broker.view());
+        while let Some(event) = self.broker.poll_security() {
+            if let SecurityEvent::Authenticated { conn } = event {
+                self.tell(conn, Out::Authenticated);
+            } else if let SecurityEvent::VerifyToken { conn, listener, token } = event {
+                let sasl = self.security.listeners()[usize::from(listener.0)].sasl.as_ref();
+                let validator = sasl.and_then(|sasl| sasl.validator.clone()).expect("the listener has OAUTHBEARER enabled");
+                let (events, now) = (self.events.clone(), self.broker.view().time_for_tokens());
+                tokio::spawn(async move {
+                    let outcome = validator.verify(token, now).await;
+                    drop(events.send(Event::Input(Input::TokenVerified { conn, outcome })).await);
+                });
+            } else if let SecurityEvent::ValidateConfigs { conn, configs } = event {
+                let (events, outcome) = (self.events.clone(), self.dynamic.validate(configs));
+                tokio::spawn(
+                    async move { drop(events.send(Event::Input(Input::ConfigsValidated { conn, outcome: outcome.await })).await) },
+                );
+            } else {
+                audit::log(&event);
+            }
+        }
+    }
+
+    fn drain(&mut self) -> Option<Halt> {
+        let halt = self.start_effects();
+        if IS_SIMULATED {
+            self.broker.check();
+            observer::notify(self.broker.view(), Activity::Settled { connections: self.conns.len() });
+            self.broker.forget_touched();
+        }
+        halt
+    }
+
+    fn start_effects(&mut self) -> Option<Halt> {
+        self.drain_security();
+        if let Some(level) = self.broker.poll_log_level() {
+            info!("log level set to {level} by an admin request");
+            // Only FATAL has no counterpart.
+            logging::change(Some(level.parse().unwrap_or(tracing::Level::ERROR)));
+        }
+        let decided = self.drain_produce();
+        while let Some(effect) = self.broker.poll_effect() {
+            observer::notify(self.broker.view(), Activity::Effect(&effect));
+            match effect {
+                Effect::Reply { conn, correlation, version, body } => {
+                    self.tell(conn, Out::Reply { correlation, version, body: Box::new(body) })
+                }
+                Effect::Done { conn, correlation: _ } => self.tell(conn, Out::Done),
+                Effect::Mute { conn } => self.tell(conn, Out::Mute { muted: true }),
+                Effect::Unmute { conn } => self.tell(conn, Out::Mute { muted: false }),
+                Effect::Close { conn, why } => self.tell(conn, Out::Close { why }),
+                Effect::Store { ticket, op } => {
+                    let is_append = matches!(op, StoreOp::Append { .. });
+                    // Under load, connections may wait for the memory that an append releases.
+                    let can_wait = is_append && self.appending.is_empty() && self.broker.view().awaits_only_sync(ticket);
+                    if let Some(decided) = decided.as_ref().filter(|_| is_append) {
+                        self.appending.insert(ticket, Arc::clone(decided));
+                    }
+                    self.store.submit(ticket, op, !can_wait);
+                }
+                Effect::Remote { ticket, op } => {
+                    let (events, outcome) = (self.events.clone(), self.bucket.as_ref().expect("the core has a bucket").perform(op));
+                    tokio::spawn(async move { drop(events.send(Event::Input(Input::Remote { ticket, outcome: outcome.await })).await) });
+                }
+                Effect::Call { call, to, version, body } => self.peers.call(self.clock.now().at, call, to, version, body),
+                Effect::HangUp { call } => self.peers.hang_up(self.clock.now().at, call),
+                Effect::Note { level, text } => match level {
+                    Level::Info => info!("{text}"),
+                    Level::Warn => warn!("{text}"),
+                    Level::Error => error!("{text}"),
+                },
+                Effect::Halt { why } => return Some(why),
+            }
+        }
+        None
+    }
+
+    /// A connection that is gone meanwhile misses it.
+    fn tell(&self, conn: ConnId, out: Out) {
+        if let Some(to) = self.conns.get(&conn) {
+            drop(to.out.send(out));
+        }
+    }
+}
+
+async fn wait(inbox: &mut Inbox, alarm: &mut Alarm, news: &mut Vec<News>, events: &mut Vec<Event>) -> Turn {
+    tokio::select! {
+        biased;
+        () = inbox.stored.urgent() => Turn::Stored,
+        // Before the clients, who may never pause: what other nodes answer is awaited by all of them.
+        n = inbox.news.recv_many(news, AT_ONCE) => {
+            assert!(n > 0, "the driver itself holds a sender");
+            Turn::News
+        }
+        Ok(()) = inbox.stop.changed() => Turn::Stop,
+        n = inbox.events.recv_many(events, AT_ONCE) => {
+            assert!(n > 0, "the driver itself holds a sender");
+            Turn::Events
+        }
+        () = alarm.rings() => Turn::Deadline,
+    }
+}
+
+/// Wakes the driver at the core's deadline, or before: most deadlines are put off before they come, and a timer that is set anew for each input costs
+/// more than one that rings once in vain.
+#[derive(Default)]
+struct Alarm(Option<(Instant, Sleep)>);
+
+type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+impl Alarm {
+    fn set(&mut self, clock: &Clock, deadline: Option<Instant>) {
+        let Some(at) = deadline else { return self.0 = None };
+        if self.0.as_ref().is_none_or(|(set, _)| at < *set && !mutant!(TimerNotAdvanced)) {
+            let clock = clock.clone();
+            self.0 = Some((at, Box::pin(async move { clock.sleep_until(at).await })));
+        }
+    }
+
+    async fn rings(&mut self) {
+        match &mut self.0 {
+            Some((_, sleep)) => sleep.await,
+            None => std::future::pending().await,
+        }
+        self.0 = None;
+    }
+}

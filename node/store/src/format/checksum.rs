@@ -1,0 +1,184 @@
+//! Checksums for small files whose formats have no room for one (docs/INTEGRITY.md).
+//!
+//! The checksum of `NAME` is the name of an empty file, `NAME.CRC.crc.tmp`. It is created before the new content gets its name, and the old one is
+//! removed afterwards, so the directory sync of the replacement covers both. Releases that do not maintain these files delete them at startup.
+
+use super::io::{read_small, remove_if_there};
+use super::names::parent;
+use super::properties::MetaProperties;
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_log::files::CATCH_UP_FILE;
+use klamm_log::files::DIR_IDS_FILE;
+use klamm_log::files::STALE_LOGS_FILE;
+use klamm_protocol::{mutant, probe};
+use klamm_sys::fs::{AnyFs, Entry, Open, is_full};
+use std::io;
+
+/// Files that are rebuilt or ignored if they are corrupt.
+const REPLACEABLE: [&str; 8] = [
+    CATCH_UP_FILE,
+    "leader-epoch-checkpoint",
+    "compaction-checkpoint",
+    "recovery-point-offset-checkpoint",
+    "log-start-offset-checkpoint",
+    "replication-offset-checkpoint",
+    "broker-epoch",
+    DIR_IDS_FILE,
+];
+/// Files that are the only source of their content.
+const ESSENTIAL: [&str; 4] = [MetaProperties::FILE, "quorum-state", "recovery-floor", STALE_LOGS_FILE];
+const SUFFIX: &str = ".crc.tmp";
+/// A Kafka controller can rewrite `quorum-state` without leaving any other trace. It deletes files with this suffix, as older releases do.
+const METADATA_SUFFIX: &str = ".crc.deleted";
+
+/// How a file compares with its checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Valid,
+    /// It has none: Kafka or an older release wrote it.
+    Unchecked,
+    Corrupt,
+}
+
+fn name_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or(path, |(_, name)| name)
+}
+
+/// Whether the file at `path` gets a checksum.
+pub(crate) fn covers(path: &str) -> bool {
+    REPLACEABLE.iter().chain(&ESSENTIAL).any(|name| *name == name_of(path))
+}
+
+/// The name or path of the file whose checksum this is; `None` for any other file.
+pub(crate) fn subject(path: &str) -> Option<&str> {
+    Some(path.strip_suffix(SUFFIX).or(path.strip_suffix(METADATA_SUFFIX))?.rsplit_once('.')?.0)
+}
+
+fn path_for(path: &str, content: &[u8]) -> String {
+    // Operators edit the other properties, which startup compares with the configuration.
+    let properties = (path == MetaProperties::FILE).then(|| MetaProperties::decode(&String::from_utf8_lossy(content)).ok()).flatten();
+    let crc = crc32c::crc32c(properties.as_ref().map_or(content, |properties| &properties.directory.0));
+    format!("{path}.{crc:08x}{}", if parent(path) == METADATA_FOLDER { METADATA_SUFFIX } else { SUFFIX })
+}
+
+/// Checksum files of one folder, by name.
+#[derive(Debug, Default)]
+pub(crate) struct Checksums(Vec<String>);
+
+impl Checksums {
+    pub(crate) fn among(entries: &[Entry]) -> Self {
+        Self(entries.iter().filter(|entry| subject(&entry.name).is_some()).map(|entry| entry.name.clone()).collect())
+    }
+
+    /// Finds those of one file. The folder is listed only if `content` has no matching checksum.
+    pub(crate) async fn find(fs: &AnyFs, path: &str, content: Option<&[u8]>) -> io::Result<Self> {
+        if let Some(expected) = content.map(|content| path_for(path, content))
+            && fs.open(&expected, Open::Existing).await.is_ok()
+        {
+            return Ok(Self(vec![name_of(&expected).to_owned()]));
+        }
+        Ok(Self::among(&fs.list(parent(path)).await?))
+    }
+
+    /// The paths of the checksums of a file. An interrupted replacement leaves two.
+    pub(crate) fn of(&self, path: &str) -> Vec<String> {
+        let own = self.0.iter().filter(|name| subject(name) == Some(name_of(path)));
+        own.map(|name| format!("{path}{}", &name[name_of(path).len()..])).collect()
+    }
+
+    /// The same checksums in hexadecimal, separated by spaces.
+    pub(crate) fn digits_of(&self, path: &str) -> String {
+        self.of(path).iter().filter_map(|own| own[path.len()..].split('.').nth(1)).collect::<Vec<_>>().join(" ")
+    }
+
+    pub(crate) fn compare(&self, path: &str, content: &[u8]) -> Verdict {
+        match self.of(path) {
+            all if all.is_empty() => Verdict::Unchecked,
+            all if all.contains(&path_for(path, content)) || mutant!(FileChecksumIgnored) => Verdict::Valid,
+            _ => Verdict::Corrupt,
+        }
+    }
+
+    /// Compares a file with its checksum, and removes the checksums that an interrupted replacement has left.
+    ///
+    /// # Errors
+    /// As the disk reports, or an essential file is corrupt.
+    pub(crate) async fn verify(&self, fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<Verdict> {
+        let verdict = self.compare(path, content);
+        match verdict {
+            Verdict::Valid => self.remove_outdated(fs, path, content).await?,
+            Verdict::Unchecked => {}
+            Verdict::Corrupt if ESSENTIAL.contains(&name_of(path)) => {
+                return Err(io::Error::other(format!(
+                    "{path} does not match its checksum. Restore the file, or replace the directory as after a lost disk. If you changed \
+                     the file on purpose, delete {}",
+                    self.of(path).join(" and ")
+                )));
+            }
+            Verdict::Corrupt => {
+                probe!("a checkpoint file was no good");
+                tracing::warn!("{path} does not match its checksum; ignoring its content");
+            }
+        }
+        Ok(verdict)
+    }
+
+    /// Before a replacement: makes `content` valid too. Returns the earlier checksums.
+    pub(crate) async fn add(fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<Self> {
+        let old = read_small(fs, path).await;
+        let mut earlier = Self::find(fs, path, old.as_ref().ok().and_then(Option::as_deref)).await?;
+        earlier.0.retain(|name| subject(name) == Some(name_of(path)));
+        // Unchecked content must stay so until it is replaced: it may be wrong, and the new checksum alone would make it corrupt.
+        // The first catch-up checkpoint gets its checksum afterwards too: after a crash, the checksum alone would mean that the file was lost.
+        if !earlier.0.is_empty() || (matches!(old, Ok(None)) && path != CATCH_UP_FILE) {
+            fs.open(&path_for(path, content), Open::Empty).await?;
+        }
+        Ok(earlier)
+    }
+
+    /// After a replacement: leaves only the checksum of `content`.
+    pub(crate) async fn commit(&self, fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<()> {
+        if self.0.is_empty() { adopt(fs, path, content).await } else { self.remove_outdated(fs, path, content).await }
+    }
+
+    /// Undoes `add` after a failed write.
+    pub(crate) async fn withdraw(&self, fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<()> {
+        let added = path_for(path, content);
+        if self.of(path).contains(&added) { Ok(()) } else { remove_if_there(fs, &added).await }
+    }
+
+    /// Removes the checksums of a file that are not that of `content`.
+    async fn remove_outdated(&self, fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<()> {
+        for checksum in self.of(path) {
+            if checksum != path_for(path, content) {
+                remove_if_there(fs, &checksum).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Gives an unchecked file its checksum. On a full disk the next start tries again.
+pub(crate) async fn adopt(fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<()> {
+    match fs.open(&path_for(path, content), Open::Empty).await {
+        Err(error) if !is_full(&error) => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use klamm_sys::fs::Disk;
+
+    #[tokio::test]
+    async fn an_interrupted_first_catch_up_checkpoint_does_not_look_lost() {
+        let root = std::env::temp_dir().join(format!("klamm-checksum-{}", std::process::id()));
+        let disk = AnyFs::new(Disk::new(&root).unwrap());
+        let earlier = Checksums::add(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();
+        assert_eq!(disk.list("").await.unwrap().len(), 0);
+        earlier.commit(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();
+        assert_eq!(Checksums::among(&disk.list("").await.unwrap()).compare(CATCH_UP_FILE, b"0\n"), Verdict::Valid);
+        std::fs::remove_dir_all(root).unwrap();
+    }
+}

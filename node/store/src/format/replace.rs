@@ -1,0 +1,45 @@
+//! Atomic replacement of a small file.
+
+use super::checksum::{self, Checksums};
+use super::io::{sync_dir, sync_file};
+use super::names::parent;
+use bytes::Bytes;
+use klamm_protocol::{mutant, probe};
+use klamm_sys::fs::{AnyFs, Open};
+use std::io;
+
+/// Replaces a small file, and its checksum if it has one, atomically and durably. What a failure leaves behind is a `.tmp`, which the next recovery removes.
+pub async fn replace(fs: &AnyFs, path: &str, bytes: Bytes) -> io::Result<()> {
+    let path = path.to_owned();
+    fs.together(|fs| async move { put(&fs, &path, bytes).await }).await
+}
+
+async fn put(fs: &AnyFs, path: &str, bytes: Bytes) -> io::Result<()> {
+    let temporary = format!("{path}.tmp");
+    let checksums = if checksum::covers(path) { Some(Checksums::add(fs, path, &bytes).await?) } else { None };
+    let write = async {
+        let file = fs.open(&temporary, Open::Empty).await?;
+        file.write_at(0, std::slice::from_ref(&bytes)).await.map(|()| file)
+    };
+    let file = match write.await {
+        Ok(file) => file,
+        Err(error) => {
+            probe!("a small file did not fit");
+            // The room it took is wanted back; if it cannot be removed, the next recovery will.
+            let _ = fs.remove_file(&temporary).await;
+            if let Some(checksums) = checksums {
+                let _ = checksums.withdraw(fs, path, &bytes).await;
+            }
+            return Err(error);
+        }
+    };
+    if !mutant!(RenameNoSync) {
+        sync_file(&file).await?;
+    }
+    drop(file);
+    fs.rename(&temporary, path).await?;
+    if let Some(checksums) = checksums {
+        checksums.commit(fs, path, &bytes).await?;
+    }
+    sync_dir(fs, parent(path)).await
+}

@@ -1,0 +1,188 @@
+//! Executes `StoreOp`s on files, with per-log ordering, group commit per disk, and reads that overtake writes. The contract is documented
+//! in `klamm_log::store`.
+//!
+//! The store is async but needs no runtime, threads or timers, only an `Fs`. The caller calls `start` and polls `completion`, and all work
+//! happens inside that poll. Directories share only the cache of open files, so the node runs each on threads of its own; the simulator's
+//! mesh polls them all on disk completions. The core decides what to truncate, roll or retain. The store owns the recovery points and the clean shutdown marker.
+//!
+//! Only the public items are generic over `Fs`. All others use `AnyFs`, and are compiled once.
+//!
+//! Each layer imports only from those below it, which a test enforces:
+//!
+//! | Layer | Owns |
+//! |---|---|
+//! | `open` | startup: locks the directories, recovers their logs and creates their workers |
+//! | `worker` | one directory at run time: its executor, and the dispatch of operations |
+//! | `operations` `close` `router` | create, delete, roll, truncate and restart · the clean shutdown · which directory has a log |
+//! | `commit` `compaction` | group commit, the journal's commits and checkpoints · copying retained records, and the swap |
+//! | `log` `repair` `takeover` | one log: its state, writer, reads and small files · offline repair · preparing Apache Kafka's directories |
+//! | `recovery` | loading one log from its files |
+//! | `directory` `journal` | online state, recovery points, free space · the journal's files and their replay |
+//! | `segment` | indexes, reading batches, the cache of open files, the segments of a log |
+//! | `format` | file names and which are the node's own, checksums, small files, durable bounds |
+//! | `completions` `queue` `permits` | outstanding operations · a serial queue · limits on operations that hold files |
+//! | `tasks` `options` `pacer` | the executor · the settings · how much bulk I/O may be in flight |
+#![forbid(unsafe_code)]
+
+mod close;
+mod commit;
+mod compaction;
+mod completions;
+#[doc(hidden)]
+pub mod contract;
+mod directory;
+mod format;
+mod journal;
+mod log;
+mod open;
+mod operations;
+mod options;
+mod pacer;
+mod permits;
+mod queue;
+mod recovery;
+pub mod repair;
+mod router;
+mod segment;
+pub mod takeover;
+mod tasks;
+mod worker;
+
+pub use completions::Outstanding;
+pub use format::bounds::{BOUNDS_FILE, synced_ends};
+pub use format::names::CLEAN_FILE;
+pub use format::properties::{Identity, MetaProperties};
+pub use journal::JOURNAL_FILES;
+pub use open::{OpenError, format, properties, put_checkpoint};
+pub use options::Options;
+pub use segment::cache::Files;
+
+pub use format::ownership::is_volume_entry;
+pub use format::ownership::{obstacles_to_format, undo_interrupted_format};
+pub use format::replace::replace;
+pub use journal::JournalCounters;
+pub use open::lock_dir;
+pub use pacer::Pacer;
+pub use router::Router;
+pub use segment::cache::Awaited;
+pub use segment::retired::SpacePolicy;
+pub use segment::write_times::write_times;
+pub use worker::Worker;
+
+use bytes::Bytes;
+use klamm_log::log::FoundDir;
+use klamm_log::store::StoreFault;
+use klamm_log::store::op::{self, StoreOp};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{DirId, Ticket};
+use klamm_sys::fs::{AnyFs, Fs};
+use segment::cache::OpenFiles;
+use std::collections::VecDeque;
+use std::future::{Future, poll_fn};
+use std::marker::PhantomData;
+use std::mem::take;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+/// A store, and what it found.
+pub struct Opened<F: Fs> {
+    /// The store; directories that could not be opened are offline.
+    pub store: Store<F>,
+    /// What each directory held.
+    pub dirs: Vec<(DirId, Result<FoundDir, OpenError>)>,
+}
+
+/// Opens the directories and recovers all of their logs.
+pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Options) -> Opened<F> {
+    let dirs = dirs.into_iter().map(|(id, fs)| (id, AnyFs::new(fs))).collect();
+    let (router, workers, files, dirs) = open::open_boxed(dirs, identity, options).await;
+    Opened { store: Store { router, workers, refused: VecDeque::new(), files, fs: PhantomData }, dirs }
+}
+
+/// A store over one or more log directories; see the file header.
+pub struct Store<F: Fs> {
+    router: Router,
+    workers: SortedMap<DirId, Worker>,
+    /// The outcomes of operations that belong to no directory.
+    refused: VecDeque<(Ticket, op::Outcome)>,
+    files: OpenFiles,
+    fs: PhantomData<fn() -> F>,
+}
+
+impl<F: Fs> Store<F> {
+    /// Gives each directory a journal of at most `bytes`, through which syncs of small appends share one disk write. Call it before the first
+    /// operation. `salt` must be unpredictable for clients.
+    pub fn use_journal(&mut self, bytes: u64, salt: u64) {
+        self.workers.values().for_each(|worker| worker.use_journal(bytes, salt));
+    }
+
+    /// Begins an operation. Its outcome comes from `completion`, once, whatever happens.
+    pub fn start(&mut self, ticket: Ticket, op: StoreOp) {
+        match self.router.route(&op) {
+            Ok(dir) => self.workers[&dir].start(ticket, op),
+            Err(fault) => self.refused.push_back((ticket, Err(fault))),
+        }
+    }
+
+    /// The next operation that has ended. Works on all of them while it is polled; pending for ever when nothing is outstanding.
+    pub fn completion(&mut self) -> impl Future<Output = (Ticket, op::Outcome)> + Send {
+        poll_fn(|cx| self.poll_completion(cx))
+    }
+
+    /// As `completion`.
+    pub fn poll_completion(&mut self, cx: &mut Context<'_>) -> Poll<(Ticket, op::Outcome)> {
+        if let Some(done) = self.take_done() {
+            return Poll::Ready(done);
+        }
+        self.workers.values_mut().for_each(|worker| worker.turn(cx));
+        self.take_done().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    fn take_done(&mut self) -> Option<(Ticket, op::Outcome)> {
+        self.refused.pop_front().or_else(|| self.workers.values().find_map(Worker::take_done))
+    }
+
+    /// What has been submitted and has not ended; outcomes that wait to be taken do not count. A driver holds back when it is too much.
+    #[must_use]
+    pub fn outstanding(&self) -> Outstanding {
+        let add = |sum: Outstanding, more: Outstanding| Outstanding { ops: sum.ops + more.ops, bytes: sum.bytes + more.bytes };
+        self.workers.values().map(Worker::outstanding).fold(Outstanding::default(), add)
+    }
+
+    /// Resolves regions to files; connections hold a clone.
+    #[must_use]
+    pub fn files(&self) -> Files<F> {
+        Files::new(self.files.clone())
+    }
+
+    /// Finishes what was submitted, makes everything durable and marks each directory as cleanly shut down, with `mark` as the file's content.
+    /// Uncollected results are discarded. A directory gets no marker if it is offline, holds a corrupt log, or was too full for a log's
+    /// transaction index, producer snapshot or leader epochs.
+    pub async fn close(mut self, mark: Bytes) -> Vec<(DirId, Result<(), StoreFault>)> {
+        let mut outcomes = Vec::new();
+        for (dir, worker) in take(&mut self.workers) {
+            outcomes.push((dir, worker.close(mark.clone()).await));
+        }
+        outcomes
+    }
+
+    pub fn journal_counters(&self) -> Vec<(DirId, Arc<JournalCounters>)> {
+        self.workers.iter().map(|(dir, worker)| (*dir, worker.journal_counters())).collect()
+    }
+
+    pub fn set_space_policy(&self, policy: SpacePolicy) {
+        self.files.set_policy(policy);
+    }
+
+    /// For a driver that runs each directory on threads of its own.
+    pub fn into_parts(mut self) -> (Router, SortedMap<DirId, Worker>) {
+        (take(&mut self.router), take(&mut self.workers))
+    }
+}
+
+impl<F: Fs> Drop for Store<F> {
+    /// Abandons the operations in progress, and frees the files and locks.
+    fn drop(&mut self) {
+        self.workers.clear();
+    }
+}

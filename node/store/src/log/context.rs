@@ -1,0 +1,67 @@
+//! The resources that the logs of one directory share. Only the file cache is shared with other directories, and it never waits for a disk.
+
+use crate::completions::{Completions, Operation};
+use crate::directory::Dir;
+use crate::journal::StagingLimits;
+use crate::options::Options;
+use crate::pacer::Pacer;
+use crate::permits::Permits;
+use crate::segment::cache::OpenFiles;
+use crate::segment::decode::Decoding;
+use crate::tasks::Spawner;
+use klamm_log::store::op::Outcome;
+use std::sync::{Arc, OnceLock};
+
+pub(crate) struct DirContext {
+    pub(crate) dir: Arc<Dir>,
+    pub(crate) options: Options,
+    pub(crate) files: OpenFiles,
+    permits: Permits,
+    metadata_permits: Permits,
+    pub(crate) spawner: Spawner,
+    pub(crate) decoding: Decoding,
+    pub(crate) staging: StagingLimits,
+    pub(crate) completions: Completions,
+    salt: OnceLock<u64>,
+}
+
+impl DirContext {
+    pub(crate) fn new(dir: Arc<Dir>, options: Options, files: OpenFiles, permits: Permits, spawner: Spawner) -> Arc<Self> {
+        let (decoding, staging, completions) = (Decoding::new(&dir.fs), StagingLimits::new(), Completions::default());
+        let (permits, metadata_permits, salt) = (permits.paced(&dir.fs), Permits::new(0), OnceLock::new());
+        Arc::new(Self { dir, options, files, permits, metadata_permits, spawner, decoding, staging, completions, salt })
+    }
+
+    pub(crate) fn set_salt(&self, salt: u64) {
+        self.salt.get_or_init(|| salt);
+    }
+
+    /// A number that clients cannot predict.
+    pub(crate) fn salt(&self) -> u64 {
+        self.salt.get().copied().unwrap_or_default()
+    }
+
+    /// The pacer of the data logs.
+    pub(crate) fn pacer(&self) -> &Pacer {
+        self.permits.pacer()
+    }
+
+    /// The metadata log has its own, so that it never waits behind data logs.
+    pub(super) fn permits(&self, is_metadata: bool) -> &Permits {
+        if is_metadata { &self.metadata_permits } else { &self.permits }
+    }
+
+    /// Completes an operation. None succeeds once the directory is offline.
+    pub(crate) fn finish(&self, op: Operation, outcome: Outcome) {
+        self.completions.finish(op, self.dir.offline().map_or(outcome, Err));
+    }
+}
+
+#[cfg(test)]
+impl DirContext {
+    /// Of an empty directory, with its executor and path.
+    pub(crate) async fn temporary(name: &str) -> (Arc<Self>, crate::tasks::Tasks, std::path::PathBuf) {
+        let ((dir, root), tasks) = (Dir::temporary(name).await, crate::tasks::Tasks::default());
+        (Self::new(Arc::new(dir), Options::default(), OpenFiles::new(8), Permits::new(8), tasks.spawner()), tasks, root)
+    }
+}

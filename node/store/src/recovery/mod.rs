@@ -1,0 +1,757 @@
+//! Recovers one log: scans the unsynced part, truncates a torn tail, rebuilds indexes, leader epochs and producer state, and syncs the
+//! result.
+//!
+//! Everything below the recovery point or the durable bound was synced. An invalid batch there is corruption: it is never truncated, and
+//! the log is reported as `Damaged`. So is one above them that no torn write explains (`torn.rs`).
+
+mod aborted;
+mod checkpoints;
+pub(super) mod first_snapshot;
+pub(super) mod reconcile;
+mod replay;
+pub(super) mod restart;
+pub(super) mod salvage;
+mod segments;
+mod snapshots;
+mod torn;
+mod walk;
+
+use super::directory::Dir;
+use super::format::bound::Bound;
+use super::format::bounds::BOUNDS_FILE;
+use super::format::deletion::{log_deletion, unlink};
+use super::format::inventory::Inventory;
+use super::format::io::{LARGE_BYTES, read_at_most, remove_if_there, sync_dir, sync_file};
+use super::format::names::{EPOCHS_FILE, Kind, snapshot_path};
+use super::format::replace::replace;
+use super::format::swap::{self, Compacted};
+use super::options::Options;
+use super::segment::cursor::Cursor;
+use super::segment::index::{TIME_ENTRY, TimeEntry};
+use super::segment::layout::Layout;
+use super::segment::segments::Segments;
+use super::segment::window::Unreadable;
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_log::log::Recovered;
+use klamm_log::log::epochs::Epochs;
+use klamm_log::log::producers::{Producers, SNAPSHOTS_LOST};
+use klamm_log::log::segments::Segment;
+use klamm_log::store::StoreFault;
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::{mutant, probe};
+use klamm_sys::fs::{AnyFile, Open};
+use replay::Replay;
+use salvage::salvage;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io;
+use tracing::{info, warn};
+use walk::{Rules, Walk, walk};
+
+/// A scan reads so much at a time.
+const SCAN_BYTES: usize = 1 << 20;
+/// A walk over headers reads so much at a time.
+const WALK_BYTES: usize = 64 << 10;
+/// A log may have thousands of segments to scan: their files are synced and closed in groups of about this many.
+const UNSYNCED_FILES_MAX: usize = 8;
+
+/// How far the files are believed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum How {
+    /// They were closed cleanly, with at least `point` in them, or were just emptied.
+    Trust {
+        /// The log does not end below.
+        point: Offset,
+    },
+    /// Anything from the segment that holds `point` on may be torn.
+    Scan {
+        /// The recovery point.
+        point: Offset,
+    },
+    /// The log was open and has just been truncated, so nothing in it is torn.
+    Truncated,
+}
+
+impl How {
+    /// The log does not end below this offset.
+    pub(crate) fn point(self) -> Offset {
+        match self {
+            Self::Trust { point } | Self::Scan { point } => point,
+            Self::Truncated => Offset::ZERO,
+        }
+    }
+}
+
+/// What to do with an invalid batch above the durable bound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InvalidTail {
+    /// The bound is exact, or acknowledgements did not depend on syncs.
+    Truncate,
+    /// Truncate it only if it looks like a torn write.
+    Inspect,
+}
+
+/// A log as it was found.
+pub(crate) struct Loaded {
+    /// For the store.
+    pub(crate) segments: Segments,
+    /// For the core.
+    pub(crate) recovered: Recovered,
+}
+
+/// Reads a log from its folder. `start` is the log start offset, as far as it is known.
+///
+/// # Errors
+/// `Damaged`; `Offline` where the directory cannot be worked with; `Full` where the log has no segment, and there is no room for one.
+pub(crate) async fn load(
+    dir: &Dir,
+    folder: &str,
+    how: How,
+    tail: InvalidTail,
+    start: Offset,
+    options: &Options,
+) -> Result<Loaded, StoreFault> {
+    let mut loader = Loader::new(dir, folder, how, tail, options);
+    match loader.run(start).await {
+        // An index may have misled it.
+        Err(StoreFault::Damaged { .. }) if loader.skip == Skip::Done => scan_whole(dir, folder, how.point(), tail, start, options).await,
+        loaded => loaded,
+    }
+}
+
+/// As `load` with `How::Scan`, but it relies on no index of the segments that it scans.
+async fn scan_whole(
+    dir: &Dir,
+    folder: &str,
+    point: Offset,
+    tail: InvalidTail,
+    start: Offset,
+    options: &Options,
+) -> Result<Loaded, StoreFault> {
+    Loader { skip: Skip::Forbidden, ..Loader::new(dir, folder, How::Scan { point }, tail, options) }.run(start).await
+}
+
+/// Whether a scan skips the synced part of the last segment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Skip {
+    Allowed,
+    Done,
+    Forbidden,
+}
+
+struct Loader<'a> {
+    dir: &'a Dir,
+    folder: &'a str,
+    how: How,
+    tail: InvalidTail,
+    skip: Skip,
+    interval: u64,
+    index_run: usize,
+    /// What compaction has done to the log.
+    compacted: Option<Compacted>,
+    /// The content of the leader epoch checkpoint.
+    saved_epochs: Option<String>,
+    /// Files that must be synced before the log is reported.
+    unsynced: Vec<AnyFile>,
+    /// Whether names in the folder changed.
+    changed: bool,
+}
+
+impl<'a> Loader<'a> {
+    fn new(dir: &'a Dir, folder: &'a str, how: How, tail: InvalidTail, options: &Options) -> Self {
+        let how = match how {
+            How::Scan { .. } if mutant!(TornTailKept) => How::Trust { point: Offset::ZERO },
+            how @ (How::Scan { .. } | How::Trust { .. } | How::Truncated) => how,
+        };
+        let (interval, index_run, skip) = (options.index_interval_bytes, options.index_run, Skip::Allowed);
+        Self {
+            dir,
+            folder,
+            how,
+            tail,
+            skip,
+            interval,
+            index_run,
+            compacted: None,
+            saved_epochs: None,
+            unsynced: Vec::new(),
+            changed: false,
+        }
+    }
+
+    async fn run(&mut self, start: Offset) -> Result<Loaded, StoreFault> {
+        let mut inventory = self.inventory().await?;
+        if inventory.has_compacted_file {
+            self.compacted = Some(self.read_compacted(&inventory).await?);
+        }
+        self.mark_legacy_snapshots(&inventory).await?;
+        if inventory.has_epochs_file {
+            self.saved_epochs = Some(self.read_epochs(&inventory, start).await?);
+        }
+        let first = inventory.logs.keys().next().copied();
+        if let Some((first, bound)) = first.zip(self.bound()).filter(|(first, bound)| *first > bound.start) {
+            return Err(damaged(bound.start, format!("the segments below offset {first} are missing")));
+        }
+        let cleaned = self.bound().map(|bound| bound.cleaned).unwrap_or_default();
+        if let missing @ 1.. = cleaned.missing_from(&inventory.logs) {
+            return Err(damaged(
+                cleaned.from,
+                format!("{missing} bytes of the compacted segments below offset {} are missing", cleaned.until),
+            ));
+        }
+        if inventory.logs.is_empty() {
+            self.begin(&mut inventory, start).await?;
+        }
+        let (mut walks, mut replay) = match self.how {
+            How::Trust { .. } | How::Truncated => (self.trust(&inventory).await?, None),
+            How::Scan { point } => {
+                let scanned = self.scan(&mut inventory, point).await?;
+                // The crash may have come before the last changes of names were durable.
+                self.changed = true;
+                scanned
+            }
+        };
+        let synced = self.synced();
+        let mut end = walks.last().expect("a log has a segment").next;
+        if end < synced {
+            probe!("a log ended below its recovery point");
+            return Err(damaged(end, format!("the log ends there, but was synced up to offset {synced}")));
+        }
+        if end < start {
+            probe!("a log ended below its start");
+            warn!("{}: truncating the whole log: it ends at offset {end}, below its log start offset {start}", self.folder);
+            (walks, replay) = (self.restart(&mut inventory, start).await?, None);
+            end = start;
+        }
+        let mut replay = match replay {
+            Some(replay) => replay,
+            None => self.replay_all(&inventory, &walks, end).await?,
+        };
+        if let Some(at) = replay.falls_back.filter(|_| !mutant!(RottenEpochTaken)) {
+            return Err(damaged(at, "the leader epoch of the batch there is inconsistent with the adjacent batches"));
+        }
+        self.complete_producers(&mut inventory, &walks, &mut replay, end).await?;
+        self.complete_aborted(&inventory, &walks, replay.producers.aborted_mut(), end).await?;
+        let loaded = self.finish(&inventory, walks, replay, start, end).await?;
+        if loaded.recovered.snapshot.is_none() && self.bound().is_some_and(|bound| bound.needs_snapshot) && !mutant!(LostProducersIgnored) {
+            probe!("a log has lost the producers of its deleted segments");
+            return Err(damaged(loaded.recovered.start, SNAPSHOTS_LOST));
+        }
+        Ok(loaded)
+    }
+
+    fn bound(&self) -> Option<Bound> {
+        self.dir.bounds.get(self.folder).filter(|_| !mutant!(CorruptionTakenForTorn))
+    }
+
+    /// Up to where the log is known to have been synced.
+    fn synced(&self) -> Offset {
+        let point = self.how.point();
+        self.bound().map_or(point, |bound| bound.end.max(point))
+    }
+
+    async fn inventory(&mut self) -> Result<Inventory, StoreFault> {
+        let mut inventory = self.list().await?;
+        if !inventory.swaps.is_empty() {
+            self.finish_swaps(&inventory).await?;
+            inventory = self.list().await?;
+        }
+        if let Some(at) = inventory.restart {
+            probe!("recovery finished emptying a log");
+            info!("{}: completing an interrupted restart of the log at offset {at}", self.folder);
+            restart::restart_at(self.dir, self.folder, at).await?;
+            (inventory, self.how) = (self.list().await?, How::Trust { point: Offset::ZERO });
+        }
+        let orphans = inventory.indexes.iter().filter(|(base, _)| !inventory.logs.contains_key(base));
+        let orphans: Vec<String> = orphans.map(|(base, kind)| kind.path(self.folder, *base)).collect();
+        let junk: Vec<String> = inventory.junk.drain(..).map(|name| format!("{}/{name}", self.folder)).collect();
+        for path in orphans.into_iter().chain(junk) {
+            probe!("recovery removed what an interrupted operation had left");
+            self.remove(&path).await?;
+        }
+        Ok(inventory)
+    }
+
+    async fn list(&self) -> Result<Inventory, StoreFault> {
+        let entries = self.dir.fs.list(self.folder).await;
+        Ok(Inventory::of(entries.map_err(|error| self.offline("listing", self.folder, &error))?))
+    }
+
+    /// Cleaned segments take the place that was decided for them before a crash.
+    async fn finish_swaps(&mut self, inventory: &Inventory) -> Result<(), StoreFault> {
+        for (base, end) in &inventory.swaps {
+            probe!("recovery finished the swap of a cleaned segment");
+            let logs = inventory.logs.range(*base..*end).map(|(base, _)| *base);
+            let indexes = inventory.indexes.range((*base, Kind::Log)..(*end, Kind::Log)).map(|(base, _)| *base);
+            let sources: SortedSet<Offset> = logs.chain(indexes).collect();
+            let sources: Vec<Offset> = sources.into_iter().collect();
+            let done = swap::carry_out(&self.dir.fs, self.folder, *base, *end, &sources).await;
+            done.map_err(|error| self.offline("replacing segments of", self.folder, &error))?;
+        }
+        Ok(())
+    }
+
+    /// How a walk goes.
+    fn rules(&self, check: bool) -> Rules {
+        Rules { interval: self.interval, check }
+    }
+
+    /// An empty segment at `base`.
+    async fn begin(&mut self, inventory: &mut Inventory, base: Offset) -> Result<(), StoreFault> {
+        let path = Kind::Log.path(self.folder, base);
+        let file = self.dir.fs.open(&path, Open::New).await.map_err(|error| self.dir.fault("creating", &path, &error))?;
+        self.unsynced.push(file);
+        self.changed = true;
+        inventory.logs.insert(base, 0);
+        Ok(())
+    }
+
+    /// Begins the log anew at `start`: everything in it lies below.
+    async fn restart(&mut self, inventory: &mut Inventory, start: Offset) -> Result<Vec<Walk>, StoreFault> {
+        self.dir.relax_bound(self.folder, |bound| *bound = Bound { end: Offset::ZERO, ..Bound::empty(bound.topic, start) }).await?;
+        let bases: Vec<Offset> = inventory.logs.keys().rev().copied().collect();
+        log_deletion(self.folder, bases.iter().copied(), format_args!("the log start offset is {start}"));
+        for base in bases {
+            self.unlink(inventory, base).await?;
+        }
+        self.begin(inventory, start).await?;
+        Ok(vec![Walk::empty(start)])
+    }
+
+    /// Believes the files: sealed segments by their indexes, the active one by a walk from its last index entry.
+    async fn trust(&mut self, inventory: &Inventory) -> Result<Vec<Walk>, StoreFault> {
+        let (active, bytes) = inventory.logs.last_key_value().expect("a log has a segment");
+        let mut walks = self.sealed(inventory, ..*active).await?;
+        let mut walk = self.open_active(inventory, *active, *bytes).await?;
+        if let Some(stop) = &walk.stopped {
+            // If the first batch does not fit, the file's name may be wrong, and with it `walk.next`.
+            if stop.verified < self.synced() || stop.unreadable || walk.segment.bytes == 0 || matches!(self.how, How::Truncated) {
+                return Err(damaged(stop.verified, &stop.why));
+            }
+            if mutant!(TornTailKept) {
+                walk.segment.bytes = *bytes;
+            } else {
+                self.require_bound(inventory, walk.next).await?;
+                probe!("a tail was cut that had not been scanned");
+                self.cut(&walk).await?;
+            }
+        }
+        self.trim_layout(inventory, &walk.segment).await?;
+        walks.push(walk);
+        Ok(walks)
+    }
+
+    async fn sealed(&mut self, inventory: &Inventory, range: impl std::ops::RangeBounds<Offset>) -> Result<Vec<Walk>, StoreFault> {
+        let mut walks = Vec::new();
+        for (base, bytes) in inventory.logs.range(range) {
+            walks.push(self.open_sealed(inventory, *base, *bytes).await?);
+        }
+        Ok(walks)
+    }
+
+    /// Checks every batch from the segment that holds `point` on, and cuts the log before the first bad one. If that is the last segment, it may
+    /// begin near a synced producer snapshot instead, and then leaves the replay to the caller.
+    async fn scan(&mut self, inventory: &mut Inventory, point: Offset) -> Result<(Vec<Walk>, Option<Replay>), StoreFault> {
+        let first = *inventory.logs.keys().next().expect("a log has a segment");
+        let from = inventory.logs.range(..=point).next_back().map_or(first, |(base, _)| *base);
+        let mut walks = self.sealed(inventory, ..from).await?;
+        let mut resumed = self.skip_synced(inventory, from).await?;
+        let mut replay = if resumed.is_some() { None } else { Some(self.replay_below(inventory, from).await?) };
+        let (mut next, synced) = (from, self.synced());
+        let scanned: Vec<(Offset, u64)> = inventory.logs.range(from..).map(|(base, bytes)| (*base, *bytes)).collect();
+        for (at, (base, bytes)) in scanned.iter().copied().enumerate() {
+            let (mut cursor, begun) = match resumed.take() {
+                Some(resumed) => resumed,
+                None => (self.cursor(inventory, base, bytes, SCAN_BYTES).await?, Walk::empty(base)),
+            };
+            let mut walk = walk(begun, &mut cursor, self.rules(true), replay.as_mut()).await;
+            self.unsynced.push(cursor.window().file().clone());
+            next = walk.next;
+            if let Some(stop) = &walk.stopped
+                && (stop.verified < synced || stop.unreadable || mutant!(TornTakenForCorruption))
+            {
+                probe!("recovery found damage below the recovery point");
+                return Err(damaged(stop.verified, &stop.why));
+            }
+            // A crash may take a sealed segment's end at the border of a batch.
+            let following = scanned.get(at + 1).map_or(next, |(following, _)| *following);
+            let is_compacted = Compacted::allows_gap_before(self.compacted, following);
+            let broken = walk.stopped.is_some() || following < next || (following > next && !is_compacted);
+            if broken && next < synced {
+                probe!("a segment ended below the recovery point");
+                return Err(damaged(next, format!("a segment ends there, but the log was synced up to offset {synced}")));
+            }
+            if broken {
+                self.require_bound(inventory, next).await?;
+                self.require_torn(inventory, &walk).await?;
+            }
+            if next >= synced && !mutant!(PageCacheTrusted) {
+                self.rewrite_unsynced(&mut cursor, &walk, bytes).await?;
+            }
+            drop(cursor);
+            if walk.stopped.is_some() {
+                probe!("recovery cut a torn tail");
+                self.cut(&walk).await?;
+            }
+            if !broken {
+                next = following;
+            }
+            // As while appending, a short active segment needs no index files yet.
+            let has_files = [Kind::Offsets, Kind::Times].iter().any(|kind| inventory.indexes.contains(&(base, *kind)));
+            if at + 1 < scanned.len() || has_files || walk.tail.unwritten() >= self.index_run {
+                self.write_indexes(&mut walk).await?;
+            }
+            self.save_layout(inventory, &mut walk, inventory.base_after(base).filter(|_| !broken)).await?;
+            walks.push(walk);
+            if broken {
+                self.drop_above(inventory, base).await?;
+                break;
+            }
+        }
+        replay.iter_mut().for_each(|replay| replay.reach(next));
+        Ok((walks, replay))
+    }
+
+    /// Before a truncation to `end`. If the log's bound is corrupt, what follows may have been synced.
+    async fn require_bound(&self, inventory: &Inventory, end: Offset) -> Result<(), StoreFault> {
+        if !self.dir.bounds.may_be_lost(self.folder) {
+            return Ok(());
+        }
+        self.extend_bound(inventory, end).await?;
+        Err(damaged(end, format!("the batch there is invalid or missing, and may have been synced: {BOUNDS_FILE} has a corrupt record")))
+    }
+
+    /// Before a truncation to the end of `walk`. The bound of the metadata log is durable before each acknowledgement.
+    async fn require_torn(&self, inventory: &Inventory, walk: &Walk) -> Result<(), StoreFault> {
+        let may_be_acknowledged =
+            self.tail == InvalidTail::Inspect && self.folder != METADATA_FOLDER && !mutant!(RecentCorruptionTruncated);
+        let Some(stop) = walk.stopped.as_ref().filter(|_| may_be_acknowledged) else { return Ok(()) };
+        let Segment { base, bytes: position, .. } = walk.segment;
+        let rest = self.open(Kind::Log, base).await?.read_at(position, (inventory.logs[&base] - position) as usize).await;
+        if !torn::is_corrupt(&rest.map_err(|error| self.offline("reading a segment of", self.folder, &error))?, position, walk.next) {
+            return Ok(());
+        }
+        probe!("recovery found corruption above the durable bound");
+        self.extend_bound(inventory, walk.next).await?;
+        Err(damaged(walk.next, format!("the batch there is complete but invalid, and may have been acknowledged ({})", stop.why)))
+    }
+
+    /// Makes the bound cover the invalid batch at `end` and all intact ones. That keeps the log corrupt at later starts, and lets a repair salvage them.
+    async fn extend_bound(&self, inventory: &Inventory, end: Offset) -> Result<(), StoreFault> {
+        let (base, bytes) = inventory.logs.last_key_value().expect("a log has a segment");
+        let file = self.open(Kind::Log, *base).await?;
+        let found = async {
+            let content = file.read_at(0, *bytes as usize).await?;
+            salvage(&content, *base..base.plus(1 << 31), LeaderEpoch(0), Layout::new(*base, None)).await
+        };
+        let found = found.await.map_err(|error| self.offline("reading a segment of", self.folder, &error))?;
+        let last = found.batches.last().map_or(*base, |(_, batch)| batch.header().next_offset());
+        self.dir.bounds.raise(self.folder, last.max(end.plus(1)), LeaderEpoch(-1)).await.map_err(|error| self.dir.bounds_failed(&error))?;
+        self.dir.flush_bounds().await
+    }
+
+    /// Writes the valid batches above the synced offset again, and the file's length. After a failed sync the page cache has changes that the disk
+    /// lacks, and another sync would skip them. The batches are verified again, because their pages may have been evicted since the walk.
+    async fn rewrite_unsynced(&self, cursor: &mut Cursor, walk: &Walk, file_bytes: u64) -> Result<(), StoreFault> {
+        let (synced, end, file) = (self.synced(), walk.segment.bytes, cursor.window().file().clone());
+        let check = |outcome: io::Result<()>| match outcome {
+            // A full copy-on-write file system refuses even this. The log must open, or no records could be deleted to free space.
+            Err(error) if !klamm_sys::fs::is_full(&error) => {
+                Err(self.offline("rewriting", &Kind::Log.path(self.folder, walk.segment.base), &error))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        };
+        if walk.next > synced && end > 0 {
+            let unreadable = |why| damaged(synced.max(walk.segment.base), why);
+            cursor.rewind();
+            if let Some(entry) = walk.tail.floors(synced).first() {
+                cursor.jump(*entry).await.map_err(unreadable)?;
+            }
+            cursor.find(synced).await.map_err(unreadable)?;
+            while cursor.position() < end {
+                let (position, mut bytes) = (cursor.position(), Vec::new());
+                while cursor.position() < end && bytes.len() < SCAN_BYTES {
+                    let batch = cursor.next_batch().await.map_err(unreadable)?.expect("the file does not end before the walk");
+                    batch.pieces().for_each(|piece| bytes.extend_from_slice(piece));
+                }
+                check(file.write_at(position, &[bytes.into()]).await)?;
+            }
+        }
+        check(file.set_len(file_bytes).await)
+    }
+
+    /// Removes the segments behind `base`, newest first.
+    async fn drop_above(&mut self, inventory: &mut Inventory, base: Offset) -> Result<(), StoreFault> {
+        let above: Vec<Offset> = inventory.logs.range(base.plus(1)..).rev().map(|(base, _)| *base).collect();
+        for base in above {
+            probe!("recovery removed a segment behind a torn one");
+            warn!("{}: truncating the log: deleting unsynced segment {base}, which follows an incomplete one", self.folder);
+            self.unlink(inventory, base).await?;
+        }
+        Ok(())
+    }
+
+    async fn cut(&mut self, walk: &Walk) -> Result<(), StoreFault> {
+        let path = Kind::Log.path(self.folder, walk.segment.base);
+        let why = walk.stopped.as_ref().map_or("", |stop| &stop.why);
+        warn!("{}: truncating the log to offset {}: the write after the last sync is incomplete ({why})", self.folder, walk.next);
+        let file = self.open(Kind::Log, walk.segment.base).await?;
+        file.set_len(walk.segment.bytes).await.map_err(|error| self.offline("truncating", &path, &error))?;
+        self.unsynced.push(file);
+        Ok(())
+    }
+
+    /// Writes both index files of a segment whole. What does not fit a full disk is left out: that makes reads slow, not wrong.
+    async fn write_indexes(&mut self, walk: &mut Walk) -> Result<(), StoreFault> {
+        if self.unsynced.len() >= UNSYNCED_FILES_MAX {
+            self.sync_files().await?;
+        }
+        walk.tail.note_time(&walk.segment);
+        if mutant!(TimeIndexStale) {
+            self.keep_stale_times(walk).await;
+        }
+        walk.tail.mark_unwritten();
+        for (kind, bytes) in [(Kind::Times, walk.tail.unwritten_times().1), (Kind::Offsets, walk.tail.unwritten_offsets().1)] {
+            let path = kind.path(self.folder, walk.segment.base);
+            let made = async {
+                let file = self.dir.fs.open(&path, Open::Empty).await?;
+                file.write_at(0, &[bytes]).await.map(|()| file)
+            };
+            self.changed = true;
+            match made.await {
+                Ok(file) => self.unsynced.push(file),
+                Err(error) if klamm_sys::fs::is_full(&error) => {
+                    probe!("an index could not be rebuilt on a full disk");
+                    // The old ones may be torn, or tell of batches that were cut.
+                    if kind == Kind::Times {
+                        self.remove(&Kind::Offsets.path(self.folder, walk.segment.base)).await?;
+                    }
+                    return self.remove(&path).await;
+                }
+                Err(error) => return Err(self.offline("writing", &path, &error)),
+            }
+            walk.tail.mark_written(kind);
+        }
+        Ok(())
+    }
+
+    /// The historic bug: what the time index says of batches that were cut stays.
+    async fn keep_stale_times(&self, walk: &mut Walk) {
+        let path = Kind::Times.path(self.folder, walk.segment.base);
+        let read = async {
+            let file = self.dir.fs.open(&path, Open::Existing).await?;
+            let bytes = usize::try_from(file.size().await?).unwrap_or(0);
+            file.read_at(0, bytes).await
+        };
+        let old = read.await.unwrap_or_default();
+        let entries: Vec<TimeEntry> = old.as_chunks::<TIME_ENTRY>().0.iter().map(|entry| TimeEntry::decode(entry)).collect();
+        if entries.len() > walk.tail.times.len() {
+            walk.tail.times = entries;
+        }
+    }
+
+    /// The replay up to where a scan begins.
+    async fn replay_below(&mut self, inventory: &mut Inventory, from: Offset) -> Result<Replay, StoreFault> {
+        let first = *inventory.logs.keys().next().expect("a log has a segment");
+        let (mut replay, begin) = self.prepare(inventory, from, first).await?;
+        let segments: Vec<(Offset, u64)> = inventory.logs.range(..from).map(|(base, bytes)| (*base, *bytes)).collect();
+        self.replay_headers(inventory, &mut replay, &segments, begin, from).await?;
+        Ok(replay)
+    }
+
+    /// The replay of a log that was not scanned.
+    async fn replay_all(&mut self, inventory: &Inventory, walks: &[Walk], end: Offset) -> Result<Replay, StoreFault> {
+        let first = walks[0].segment.base;
+        let (mut replay, begin) = self.prepare(inventory, end, first).await?;
+        let segments: Vec<(Offset, u64)> = walks.iter().map(|walk| (walk.segment.base, walk.segment.bytes)).collect();
+        self.replay_headers(inventory, &mut replay, &segments, begin, end).await?;
+        replay.reach(end);
+        Ok(replay)
+    }
+
+    /// What checkpoint and snapshots say, and where a replay up to `until` must begin.
+    async fn prepare(&mut self, inventory: &Inventory, until: Offset, first: Offset) -> Result<(Replay, Offset), StoreFault> {
+        let mut epochs =
+            self.saved_epochs.as_ref().and_then(|text| Epochs::decode(text).or_else(|| mutant!(SpoiltEpochsNone).then(Epochs::default)));
+        let noted = epochs.clone().unwrap_or_default();
+        // What the checkpoint says of batches that are scanned anyway may be newer, or older, than what is there.
+        if !mutant!(EpochCacheNotCut) {
+            epochs.iter_mut().for_each(|epochs| self.cut_epochs(epochs, first, until));
+        }
+        let mut snapshots = BTreeMap::new();
+        // What is older than the log knows nothing of producers of segments that are gone.
+        for offset in inventory.snapshots.range(first..).rev() {
+            if let Some(producers) = self.read_snapshot(*offset).await? {
+                snapshots.insert(*offset, producers);
+                if *offset <= until {
+                    break;
+                }
+            }
+        }
+        let snapshot = snapshots.keys().next().copied().filter(|offset| *offset <= until);
+        let begin = match (&epochs, snapshot) {
+            (Some(_), Some(snapshot)) => snapshot,
+            (Some(_) | None, _) => {
+                probe!("a log was replayed from its beginning");
+                first
+            }
+        };
+        // The same holds for all that is replayed: a full disk may have kept a truncation from reaching the checkpoint.
+        if begin < until && !mutant!(EpochCacheNotCut) {
+            epochs.iter_mut().for_each(|epochs| epochs.cut_end(begin));
+        }
+        let synced = self.bound().filter(|bound| bound.epoch.0 >= 0).map(|bound| (bound.end, bound.epoch));
+        Ok((Replay { epochs: epochs.unwrap_or_default(), noted, synced, next: begin, snapshots, ..Replay::default() }, begin))
+    }
+
+    /// The snapshots of the metadata log tell of which epoch it is when it is empty: whatever else its file says is of records that are no more.
+    fn cut_epochs(&self, epochs: &mut Epochs, start: Offset, end: Offset) {
+        if self.folder == METADATA_FOLDER { epochs.cut_end(end) } else { epochs.cut_to(start, end) }
+    }
+
+    async fn read_snapshot(&mut self, offset: Offset) -> Result<Option<Producers>, StoreFault> {
+        let path = snapshot_path(self.folder, offset);
+        // As large as its log has producers; and it may be all that remembers them, so that none is too large.
+        let bytes = read_at_most(&self.dir.fs, &path, LARGE_BYTES).await.map_err(|error| self.offline("reading", &path, &error))?;
+        if let Some(Ok(producers)) = bytes.map(Producers::decode) {
+            return Ok(Some(producers));
+        }
+        probe!("a producer snapshot was no good");
+        if mutant!(SpoiltProducersNone) {
+            return Ok(Some(Producers::default()));
+        }
+        warn!("deleting the corrupt producer snapshot {path}");
+        self.remove(&path).await?;
+        Ok(None)
+    }
+
+    /// Takes the headers of `begin..until` into the replay.
+    async fn replay_headers(
+        &mut self,
+        inventory: &Inventory,
+        replay: &mut Replay,
+        segments: &[(Offset, u64)],
+        begin: Offset,
+        until: Offset,
+    ) -> Result<(), StoreFault> {
+        let skip = segments.partition_point(|(base, _)| *base <= begin).saturating_sub(1);
+        for (base, bytes) in segments[skip..].iter().copied().filter(|(base, _)| *base < until && begin < until) {
+            let mut cursor = self.cursor(inventory, base, bytes, WALK_BYTES).await?;
+            let index = if base < begin { self.open_index(Kind::Offsets, base).await? } else { None };
+            let replayed = async {
+                if let Some(index) = index {
+                    cursor.seek(&index, |entry| entry.is_below(base, begin)).await?;
+                }
+                while let Some(header) = cursor.peek().await? {
+                    let (position, is_replayed) = (cursor.position(), (begin..until).contains(&header.base_offset));
+                    // These headers decide which records count as duplicates or as aborted.
+                    if is_replayed && (header.is_idempotent() || header.is_transactional()) {
+                        cursor.skip_checked().await?;
+                    } else {
+                        cursor.skip(&header);
+                    }
+                    if is_replayed {
+                        replay.visit(cursor.window(), position, &header).await?;
+                    }
+                }
+                Ok::<_, Unreadable>(())
+            };
+            match replayed.await {
+                Err(_) if mutant!(TornTailKept) => return Ok(()),
+                replayed => replayed.map_err(|why| damaged(cursor.offset(), why))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Corrects what goes beyond the log's end, syncs everything, and reports.
+    async fn finish(
+        &mut self,
+        inventory: &Inventory,
+        walks: Vec<Walk>,
+        replay: Replay,
+        start: Offset,
+        end: Offset,
+    ) -> Result<Loaded, StoreFault> {
+        let start = if mutant!(StartForgotten) { walks[0].segment.base } else { start.max(walks[0].segment.base) };
+        for offset in inventory.snapshots.iter().filter(|offset| **offset > end) {
+            probe!("a producer snapshot lay beyond the log's end");
+            self.remove(&snapshot_path(self.folder, *offset)).await?;
+        }
+        // Each clean stop leaves one. Those at the beginning of a segment make a later cut quick.
+        let is_old = |offset: &&Offset| replay.taken.is_some_and(|taken| **offset < taken) && !inventory.logs.contains_key(offset);
+        for offset in inventory.snapshots.iter().filter(is_old) {
+            probe!("an old producer snapshot was removed");
+            self.remove(&snapshot_path(self.folder, *offset)).await?;
+        }
+        let mut epochs = replay.epochs;
+        if !mutant!(EpochCacheNotCut) {
+            self.cut_epochs(&mut epochs, start, end);
+        }
+        // The file covers all segments that are there: until its checkpoint is saved, the log start may still go back.
+        epochs.cut_start(walks[0].segment.base);
+        let epochs_saved = self.save_epochs(&epochs).await?;
+        self.sync_files().await?;
+        if self.changed {
+            sync_dir(&self.dir.fs, self.folder).await.map_err(|error| self.offline("syncing directory", self.folder, &error))?;
+        }
+        let segments: Vec<Segment> = walks.iter().map(|walk| walk.segment).collect();
+        let tail = walks.into_iter().next_back().expect("a log has a segment").tail;
+        let Replay { producers, taken: snapshot, .. } = replay;
+        let (has_gaps, cleaned) = self.compacted.map_or((false, Offset::ZERO), |compacted| (true, compacted.clean_below));
+        let recovered = Recovered { start, end, segments, epochs, epochs_saved, producers, has_gaps, cleaned, snapshot };
+        let mut segments = Segments::recovered(&recovered, tail, inventory.snapshots.clone(), self.compacted);
+        segments.trim_indexes(self.index_run);
+        Ok(Loaded { segments, recovered })
+    }
+
+    /// Syncs and closes the files that were scanned or written so far.
+    async fn sync_files(&mut self) -> Result<(), StoreFault> {
+        for file in std::mem::take(&mut self.unsynced) {
+            sync_file(&file).await.map_err(|error| self.offline("syncing a file of", self.folder, &error))?;
+        }
+        Ok(())
+    }
+
+    /// Saves the epochs, if their file says something else. Answers whether there was room for it.
+    async fn save_epochs(&mut self, epochs: &Epochs) -> Result<bool, StoreFault> {
+        let path = format!("{}/{EPOCHS_FILE}", self.folder);
+        let text = epochs.encode();
+        let old = self.saved_epochs.take();
+        if old.as_ref() == Some(&text) || (old.is_none() && epochs.entries().is_empty()) {
+            return Ok(true);
+        }
+        match replace(&self.dir.fs, &path, text.into()).await {
+            Err(error) if klamm_sys::fs::is_full(&error) => {
+                probe!("the epochs could not be saved on a full disk");
+                Ok(false)
+            }
+            outcome => outcome.map(|_| true).map_err(|error| self.offline("replacing", &path, &error)),
+        }
+    }
+
+    async fn open(&self, kind: Kind, base: Offset) -> Result<AnyFile, StoreFault> {
+        let path = kind.path(self.folder, base);
+        self.dir.fs.open(&path, Open::Existing).await.map_err(|error| self.offline("opening", &path, &error))
+    }
+
+    async fn remove(&mut self, path: &str) -> Result<(), StoreFault> {
+        self.changed = true;
+        remove_if_there(&self.dir.fs, path).await.map_err(|error| self.offline("removing", path, &error))
+    }
+
+    async fn unlink(&mut self, inventory: &mut Inventory, base: Offset) -> Result<(), StoreFault> {
+        inventory.logs.remove(&base);
+        inventory.snapshots.remove(&base);
+        unlink(&self.dir.fs, self.folder, &[base]).await.map_err(|error| self.offline("deleting segments of", self.folder, &error))
+    }
+
+    fn offline(&self, doing: &str, path: &str, error: &io::Error) -> StoreFault {
+        self.dir.take_offline(format!("{doing} {path}: {error}"))
+    }
+}
+
+fn damaged(at: Offset, why: impl Display) -> StoreFault {
+    StoreFault::Damaged { at, why: why.to_string() }
+}

@@ -1,0 +1,387 @@
+//! Offline repair of corrupt logs, for when no other replica has a good copy. Intact batches keep their offsets; corrupt segments are kept aside.
+
+mod copies;
+mod interrupted;
+mod lost_metadata;
+mod metadata;
+mod replaced;
+
+use super::format::bound::{Bound, CleanedSize};
+use super::format::bounds::Bounds;
+use super::format::checksum::{Checksums, Verdict};
+use super::format::deletion::prepare_aside;
+use super::format::inventory::Inventory;
+use super::format::io::{read_at_most, read_text, remove_if_there, sync_dir, sync_file};
+use super::format::mark::take_mark;
+pub use super::format::names::CORRUPT;
+use super::format::names::{EPOCHS_FILE, Kind, LOCK_FILE, POINTS_FILE, is_log_folder};
+use super::format::ownership::holds_no_log;
+use super::format::replace::replace;
+use super::format::swap::{Compacted, read_compacted, save_compacted};
+use super::journal::{self, Leftovers, Overlay};
+use super::recovery::salvage::{Salvaged, Skipped, salvage};
+use super::segment::layout::Layout;
+use super::tasks::lock;
+use bytes::Bytes;
+use interrupted::Interrupted;
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_log::files::EPOCH_FILE;
+use klamm_log::log::checkpoint::{self, STARTS_FILE};
+use klamm_log::log::repair::{NO_EPOCH, first_dropped, marker_path};
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::{LeaderEpoch, Offset, ProducerId, Uuid};
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::reduce::reduce;
+use klamm_sys::fs::{AnyFile, AnyFs, Entry, Fs, Open};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::marker::PhantomData;
+use std::ops::Range;
+use std::sync::Mutex;
+
+/// A position in an offset index has 32 bits.
+const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
+
+/// A locked log directory.
+pub struct Directory<F: Fs> {
+    fs: AnyFs,
+    bounds: Bounds,
+    /// Empty once the journal has been replayed.
+    journal: Mutex<Overlay>,
+    /// `None` if there is no lock file, and nothing has been written yet.
+    lock: Mutex<Option<AnyFile>>,
+    fs_type: PhantomData<fn() -> F>,
+}
+
+/// What is wrong with one log.
+#[derive(Debug)]
+pub struct Damage {
+    folder: String,
+    lost: Vec<Range<Offset>>,
+    /// For each lost range, the leader epoch that follows it.
+    epochs_after: Vec<LeaderEpoch>,
+    /// What copies of the log have, and the ranges that are therefore not lost.
+    found: copies::Found,
+    restored: Vec<Range<Offset>>,
+    interrupted: Interrupted,
+    /// Segments to rewrite, with the arguments that select their intact batches.
+    segments: Vec<(Range<Offset>, LeaderEpoch)>,
+    /// The log after the repair.
+    offsets: Range<Offset>,
+    /// The leader epoch at its end.
+    epoch: LeaderEpoch,
+    /// What other nodes have of the metadata log.
+    copies: metadata::Parts,
+}
+
+impl Damage {
+    /// The offsets whose records cannot be read. In a compacted log some of them may have been compacted away before.
+    #[must_use]
+    pub fn lost(&self) -> &[Range<Offset>] {
+        &self.lost
+    }
+
+    /// The offsets that are corrupt or missing here, and that a repair takes from another copy.
+    #[must_use]
+    pub fn restored(&self) -> &[Range<Offset>] {
+        &self.restored
+    }
+
+    /// The transactions that were open at a loss, which may include their markers. A repair drops these batches of theirs, although they are intact.
+    #[must_use]
+    pub fn interrupted_transactions(&self) -> &[(ProducerId, Vec<Range<Offset>>)] {
+        &self.interrupted.transactions
+    }
+}
+
+impl<F: Fs> Directory<F> {
+    /// Locks the directory. It writes nothing: a journal that a crash has left is replayed only before a repair, and until then in memory.
+    ///
+    /// # Errors
+    /// `WouldBlock` if a node is running on it; otherwise as the disk reports.
+    pub async fn lock(fs: F) -> io::Result<Self> {
+        let fs = AnyFs::new(fs);
+        // A node creates the file, so without it none is running.
+        let has_lock_file = fs.list("").await?.iter().any(|entry| entry.name == LOCK_FILE);
+        let lock = Mutex::new(if has_lock_file { Some(fs.lock(LOCK_FILE).await?) } else { None });
+        let journal = Mutex::new(Overlay::read(&fs).await?);
+        Ok(Self { bounds: Bounds::read(fs.clone()).await?, fs, journal, lock, fs_type: PhantomData })
+    }
+
+    /// Must precede every change.
+    async fn prepare_to_write(&self) -> io::Result<Leftovers> {
+        if lock(&self.lock).is_none() {
+            let held = self.fs.lock(LOCK_FILE).await?;
+            *lock(&self.lock) = Some(held);
+        }
+        let leftovers = journal::replay(&self.fs, &self.bounds).await?;
+        *lock(&self.journal) = Overlay::default();
+        Ok(leftovers)
+    }
+
+    /// The folders of the logs that are in the directory, or should be.
+    ///
+    /// # Errors
+    /// As the disk reports.
+    pub async fn logs(&self) -> io::Result<BTreeSet<String>> {
+        let mut logs: BTreeSet<String> = self.bounds.all().into_keys().collect();
+        for entry in self.fs.list("").await? {
+            if entry.is_dir && is_log_folder(&entry.name) && !holds_no_log(&self.fs, &entry.name).await {
+                logs.insert(entry.name);
+            }
+        }
+        Ok(logs)
+    }
+
+    /// Reads a whole log without changing it; `None` if it is intact. A torn tail is not damage: the next start truncates it.
+    ///
+    /// # Errors
+    /// As the disk reports.
+    pub async fn check(&self, folder: &str) -> io::Result<Option<Damage>> {
+        self.check_with(folder, &[]).await
+    }
+
+    /// As [`Self::check`], for a repair that takes a partition's lost batches from these directories of other nodes where they have them.
+    ///
+    /// # Errors
+    /// As a disk reports.
+    pub async fn check_with(&self, folder: &str, others: &[Self]) -> io::Result<Option<Damage>> {
+        let damage = self.scan(folder, copies::Found::default()).await?;
+        let Some(lossy) = damage.as_ref().filter(|_| folder != METADATA_FOLDER) else { return Ok(damage) };
+        let found = self.find_in_copies(lossy, others).await?;
+        if found.is_empty() { Ok(damage) } else { self.scan(folder, found).await }
+    }
+
+    async fn scan(&self, folder: &str, found: copies::Found) -> io::Result<Option<Damage>> {
+        let inventory = self.inventory(folder).await?;
+        if inventory.restart.is_some() || !inventory.swaps.is_empty() {
+            return Err(io::Error::other("a compaction or truncation was interrupted; start the node once to complete it"));
+        }
+        let first = inventory.logs.keys().next().copied();
+        let point = self.offsets(POINTS_FILE).await?.get(folder).copied().unwrap_or_default();
+        let checkpointed = self.offsets(STARTS_FILE).await?.get(folder).copied().unwrap_or_default();
+        let bound = self.bounds.get(folder).unwrap_or(Bound::up_to(Uuid::ZERO, point));
+        let start = bound.start.min(first.unwrap_or(checkpointed));
+        let compacted = read_compacted(&self.fs, folder).await;
+        let has_gaps = !matches!(compacted, Ok(None));
+        let is_cleaned_part_whole = bound.cleaned.missing_from(&inventory.logs) == 0;
+        let (lost, epochs_after, restored, interrupted, segments, copies) = Default::default();
+        let mut damage = Damage {
+            folder: folder.to_owned(),
+            lost,
+            epochs_after,
+            found,
+            restored,
+            interrupted,
+            segments,
+            offsets: start..start,
+            epoch: bound.epoch,
+            copies,
+        };
+        let mut intact_segments = Vec::new();
+        damage.skip_to(first.unwrap_or(start), Skipped::Unknown);
+        let mut epoch = LeaderEpoch(0);
+        for base in inventory.logs.keys() {
+            let following = inventory.logs.range(base.plus(1)..).next().map(|(base, _)| *base);
+            let offsets = *base..following.unwrap_or(bound.end);
+            let mut segment = self.salvage(folder, offsets.clone(), epoch).await?;
+            let restored = damage.found.fill(*base, &mut segment);
+            let Salvaged { batches, tail, .. } = segment;
+            let is_whole = tail == Skipped::Nothing && batches.iter().all(|(skipped, _)| *skipped == Skipped::Nothing);
+            let (found, before) = (damage.lost.len(), epoch);
+            for (skipped, batch) in batches.iter().take_while(|(_, it)| it.header().base_offset < offsets.end || following.is_none()) {
+                let header = batch.header();
+                // In a compacted log, a gap is a loss only where bytes were skipped.
+                if !(has_gaps && *skipped == Skipped::Nothing) && damage.offsets.end < bound.end.max(point) {
+                    damage.skip_to(header.base_offset, *skipped);
+                }
+                damage.epochs_after.resize(damage.lost.len(), header.leader_epoch);
+                damage.interrupted.on_batch(header);
+                (damage.offsets.end, epoch) = (header.next_offset(), header.leader_epoch);
+            }
+            let is_cleaned = |next| compacted.as_ref().map_or(true, |compacted| Compacted::allows_gap_before(*compacted, next));
+            let may_end_early = is_cleaned_part_whole && following.is_some_and(is_cleaned);
+            if !(may_end_early && tail == Skipped::Nothing) {
+                // Unless its size is known to be right, the file may have lost more after the skipped bytes.
+                let has_its_size =
+                    may_end_early && (bound.cleaned.from..bound.cleaned.until).contains(base) && first == Some(bound.cleaned.from);
+                damage.skip_to(offsets.end.min(bound.end.max(point)), if has_its_size { tail } else { Skipped::Unknown });
+            }
+            damage.offsets.end = damage.offsets.end.max(following.unwrap_or(*base));
+            if (!is_whole && damage.lost.len() > found) || !restored.is_empty() {
+                damage.segments.push((offsets, before));
+            } else {
+                intact_segments.push((offsets, before));
+            }
+            damage.restored.extend(restored);
+        }
+        damage.skip_to(bound.end, Skipped::Unknown);
+        damage.epochs_after.resize(damage.lost.len(), bound.epoch);
+        let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
+        let has_dropped = |offsets: &Range<Offset>| dropped.range(offsets.start..).next().is_some_and(|base| *base < offsets.end);
+        // These come first, so that a repair that is cut short still finds the loss.
+        damage.segments.splice(..0, intact_segments.into_iter().filter(|(offsets, _)| has_dropped(offsets)));
+        damage.epoch = damage.epoch.max(epoch);
+        if folder == METADATA_FOLDER {
+            self.check_metadata(&mut damage).await?;
+        }
+        Ok((!damage.lost.is_empty() || !damage.restored.is_empty() || compacted.is_err() || damage.offsets.end < point).then_some(damage))
+    }
+
+    /// Repairs a log, and returns the files that hold its original bytes. The offsets of lost records are not reused.
+    ///
+    /// # Errors
+    /// As the disk reports.
+    pub async fn repair(&self, damage: &Damage) -> io::Result<Vec<String>> {
+        let (fs, folder) = (&self.fs, &*damage.folder);
+        // Entries that are still pending would not match the repaired log.
+        let mut kept = self.prepare_to_write().await?.take(folder).set_aside(fs).await?;
+        match fs.create_dir(folder).await {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            outcome => outcome?,
+        }
+        self.reset_derived_files(folder).await?;
+        kept.extend(if folder == METADATA_FOLDER { self.restart_metadata(damage).await? } else { self.close_gaps(damage).await? });
+        Ok(kept)
+    }
+
+    /// Makes the next start rebuild the log's indexes and leader epochs, which have no checksums, from its batches.
+    ///
+    /// # Errors
+    /// As the disk reports.
+    pub async fn reset_derived_files(&self, folder: &str) -> io::Result<()> {
+        self.prepare_to_write().await?;
+        let fs = &self.fs;
+        take_mark(fs).await?;
+        let mut points = self.offsets(POINTS_FILE).await?;
+        points.remove(folder);
+        self.bounds.update(folder, |bound| bound.needs_snapshot = false).await?;
+        self.bounds.flush().await?;
+        replace(fs, POINTS_FILE, checkpoint::encode(&points).into()).await?;
+        remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await
+    }
+
+    /// Makes the node's next start count as unclean (KIP-966), so that a repaired replica is not elected in place of a complete one.
+    /// The file keeps the last durability mode, by which recovery tells corruption from a torn write.
+    ///
+    /// # Errors
+    /// As the disk reports.
+    pub async fn forget_broker_epoch(&self) -> io::Result<()> {
+        self.prepare_to_write().await?;
+        // A corrupt file proves no epoch.
+        let Some(text) = self.intact_text(EPOCH_FILE).await? else { return Ok(()) };
+        let Some((_, durability)) = text.split_once(' ') else { return Ok(()) };
+        replace(&self.fs, EPOCH_FILE, format!("{NO_EPOCH} {durability}").into()).await
+    }
+
+    /// Removes or replaces the corrupt batches of a partition. If any are lost, it marks the log as incomplete, and as one with gaps.
+    async fn close_gaps(&self, damage: &Damage) -> io::Result<Vec<String>> {
+        let (fs, folder, Range { start, end }) = (&self.fs, &*damage.folder, damage.offsets.clone());
+        let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
+        let changed = dropped.first().into_iter().chain(damage.lost.first().map(|lost| &lost.start)).min();
+        if let Some(&changed) = changed {
+            let earlier = read_text(fs, &marker_path(folder)).await?.map_or(changed, |marker| first_dropped(marker.as_bytes()));
+            replace(fs, &marker_path(folder), format!("{}\n", changed.min(earlier).0).into()).await?;
+        }
+        let compacted = read_compacted(fs, folder).await;
+        if !damage.lost.is_empty() || !matches!(compacted, Ok(None)) {
+            let before = compacted.ok().flatten().unwrap_or_default();
+            save_compacted(fs, folder, Compacted { gaps_below: end.max(before.gaps_below), ..before }).await?;
+        }
+        // Later producer snapshots know of transactions and markers that the log no longer has.
+        if let Some(changed) = changed.filter(|_| damage.interrupted.is_transactional) {
+            for at in self.inventory(folder).await?.snapshots.range(changed.plus(1)..) {
+                remove_if_there(fs, &format!("{folder}/{:020}.snapshot", at.0)).await?;
+            }
+            sync_dir(fs, folder).await?;
+        }
+        let mut kept = Vec::new();
+        for (offsets, epoch) in &damage.segments {
+            let mut segment = self.salvage(folder, offsets.clone(), *epoch).await?;
+            damage.found.fill(offsets.start, &mut segment);
+            let batches = segment.batches.iter().map(|(_, batch)| batch).filter(|batch| !dropped.contains(&batch.header().base_offset));
+            // A copy, so that the log has the segment at every step.
+            let original = read_at_most(fs, &Kind::Log.path(folder, offsets.start), SEGMENT_BYTES_MAX).await?.unwrap_or_default();
+            let (copy, aside) = (self.stage(folder, &[original]).await?, prepare_aside(fs, folder, offsets.start).await?);
+            fs.rename(&copy, &aside).await?;
+            kept.push(aside);
+            let new = self.stage(folder, &pieces_of(batches)).await?;
+            fs.rename(&new, &Kind::Log.path(folder, offsets.start)).await?;
+        }
+        if damage.lost.last().is_some_and(|lost| lost.end == end) {
+            let last = end.plus(-1);
+            let new = self.stage(folder, &pieces_of([&empty_batch(last, damage.epoch)])).await?;
+            fs.rename(&new, &Kind::Log.path(folder, last)).await?;
+        }
+        let present = self.inventory(folder).await?.logs;
+        for base in SortedSet::from([start, end]).into_iter().filter(|base| !present.contains_key(base)) {
+            fs.open(&Kind::Log.path(folder, base), Open::New).await?;
+        }
+        sync_dir(fs, folder).await?;
+        self.bounds.update(folder, |bound| bound.cleaned = CleanedSize::default()).await?;
+        self.bounds.flush().await?;
+        Ok(kept)
+    }
+
+    async fn salvage(&self, folder: &str, offsets: Range<Offset>, epoch: LeaderEpoch) -> io::Result<Salvaged> {
+        let (fs, base) = (&self.fs, offsets.start);
+        let stored = read_at_most(fs, &Kind::Log.path(folder, base), SEGMENT_BYTES_MAX).await?.unwrap_or_default();
+        let bytes = lock(&self.journal).apply(folder, base, stored);
+        salvage(&bytes, offsets, epoch, Layout::open(fs, folder, base).await?).await
+    }
+
+    /// Writes a durable temporary file and returns its path.
+    async fn stage(&self, folder: &str, pieces: &[Bytes]) -> io::Result<String> {
+        let path = format!("{folder}/repaired.tmp");
+        let file = self.fs.open(&path, Open::Empty).await?;
+        file.write_at(0, pieces).await?;
+        sync_file(&file).await.map(|()| path)
+    }
+
+    async fn inventory(&self, folder: &str) -> io::Result<Inventory> {
+        self.entries(folder).await.map(Inventory::of)
+    }
+
+    async fn entries(&self, folder: &str) -> io::Result<Vec<Entry>> {
+        match self.fs.list(folder).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            outcome => outcome,
+        }
+    }
+
+    async fn offsets(&self, name: &str) -> io::Result<BTreeMap<String, Offset>> {
+        Ok(self.intact_text(name).await?.and_then(|text| checkpoint::decode(&text)).unwrap_or_default())
+    }
+
+    async fn intact_text(&self, name: &str) -> io::Result<Option<String>> {
+        let Some(text) = read_text(&self.fs, name).await? else { return Ok(None) };
+        let verdict = Checksums::find(&self.fs, name, Some(text.as_bytes())).await?.compare(name, text.as_bytes());
+        Ok((verdict != Verdict::Corrupt).then_some(text))
+    }
+}
+
+impl Damage {
+    /// Records that nothing readable lies between the end reached so far and `offset`.
+    fn skip_to(&mut self, offset: Offset, skipped: Skipped) {
+        if offset > self.offsets.end {
+            self.lost.push(self.offsets.end..offset);
+            if skipped != Skipped::DataBatch {
+                self.interrupted.on_loss();
+            }
+            self.offsets.end = offset;
+        }
+    }
+}
+
+fn pieces_of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Vec<Bytes> {
+    batches.into_iter().flat_map(Batch::pieces).cloned().collect()
+}
+
+/// A batch without records. At the end of a gap, it lets followers and consumers reach the end of the log.
+fn empty_batch(offset: Offset, epoch: LeaderEpoch) -> Batch {
+    let mut builder = BatchBuilder::new(Compression::None, None);
+    builder.push(Timestamp::NONE, &Payload { key: None, value: None, headers: Vec::new() });
+    reduce(&builder.finish(Identity::NONE).stamp(offset, epoch), &[], None, true)
+}

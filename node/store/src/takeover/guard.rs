@@ -1,0 +1,33 @@
+//! An empty file that keeps Apache Kafka from starting on klamm's directories until they are prepared for it (docs/adr/0013).
+//!
+//! Kafka opens the metadata log first, and stops at a swap file whose name is not an offset. Its error message quotes the name.
+
+use crate::format::io::{remove_if_there, sync_dir};
+use klamm_config::quorum::METADATA_FOLDER;
+use klamm_sys::fs::{AnyFs, Fs, Open};
+use std::io;
+use std::time::Duration;
+
+const FILE: &str = "first-run-klamm-prepare-for-kafka.swap";
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Creates the file, as soon as a directory has the metadata log and space for it. The node must hold their locks.
+pub async fn keep_kafka_out<F: Fs>(dirs: Vec<F>) {
+    let dirs: Vec<AnyFs> = dirs.into_iter().map(AnyFs::new).collect();
+    loop {
+        for fs in &dirs {
+            if fs.open(&format!("{METADATA_FOLDER}/{FILE}"), Open::Empty).await.is_ok() && sync_dir(fs, METADATA_FOLDER).await.is_ok() {
+                return;
+            }
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// Removes the file from a directory, if it is there.
+///
+/// # Errors
+/// Those of the disk.
+pub async fn let_kafka_in<F: Fs>(dir: F) -> io::Result<()> {
+    remove_if_there(&AnyFs::new(dir), &format!("{METADATA_FOLDER}/{FILE}")).await
+}

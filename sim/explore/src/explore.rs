@@ -1,0 +1,390 @@
+//! Every state that can be reached, the nearest first, each looked at once.
+//!
+//! Of a state only its key is kept, and the last step of the way to it. Who is to look at one goes that way again: neighbours in the order share most of theirs.
+
+use super::canon::Digests;
+use std::ops::Range;
+use std::sync::RwLock;
+use std::sync::mpsc;
+
+/// What is explored.
+pub trait Model: Sync {
+    /// The whole of a small world.
+    type State;
+    /// What may happen next.
+    type Choice;
+
+    /// Where it begins.
+    fn start(&self) -> Self::State;
+
+    /// All that may happen in a state, always in the same order.
+    fn choices(&self, state: &Self::State) -> Vec<Self::Choice>;
+
+    /// What becomes of a state by a choice.
+    fn take(&self, state: &Self::State, choice: &Self::Choice) -> Taken<Self::State>;
+
+    /// The digest of what matters of a state: those of one key have the same future.
+    fn key(&self, state: &Self::State) -> u128;
+
+    /// A choice in words.
+    fn tell(&self, state: &Self::State, choice: &Self::Choice) -> String;
+
+    /// A state in words.
+    fn show(&self, state: &Self::State) -> String;
+}
+
+/// What a choice leads to.
+pub enum Taken<S> {
+    /// Another state.
+    To(S),
+    /// One beyond the bound, which is not looked at.
+    Beyond,
+    /// Something that must not be.
+    Broken(String),
+}
+
+/// When to stop before everything was seen.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// After so many states.
+    pub states: u64,
+    /// When the process holds so many bytes.
+    pub bytes: u64,
+}
+
+/// How far an exploration is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Count {
+    /// Different states seen.
+    pub states: u64,
+    /// Choices taken in them.
+    pub transitions: u64,
+    /// Choices that led beyond the bound.
+    pub beyond: u64,
+    /// How many choices lead to the state that is farthest from the start.
+    pub depth: u32,
+    /// States that were seen and not looked at yet.
+    pub frontier: u64,
+    /// The most there were at one distance.
+    pub widest: u64,
+}
+
+/// How an exploration ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum End {
+    /// Nothing is left to be looked at.
+    Whole,
+    /// A limit was reached: which.
+    Short(&'static str),
+    /// Something that must not be: what, and the shortest way there, in words.
+    Broken {
+        /// The rule.
+        what: String,
+        /// Each step, and what it left.
+        steps: Vec<String>,
+    },
+}
+
+/// How each state was reached: from which, by which of its choices.
+#[derive(Default)]
+struct Ways(Vec<(u32, u16)>);
+
+impl Ways {
+    fn add(&mut self, from: u32, choice: usize) {
+        self.0.push((from, u16::try_from(choice).expect("few choices")));
+    }
+
+    fn len(&self) -> u32 {
+        u32::try_from(self.0.len()).expect("as many states as fit in memory")
+    }
+
+    fn to(&self, mut state: u32) -> Vec<usize> {
+        let mut way = Vec::new();
+        while state != 0 {
+            let (from, choice) = self.0[state as usize];
+            way.push(usize::from(choice));
+            state = from;
+        }
+        way.reverse();
+        way
+    }
+}
+
+/// So many states are looked at by one thread before what they lead to is compared with what was seen.
+const AT_ONCE: u32 = 2048;
+
+/// All states that were seen. They are numbered in that order, so that those of one depth follow each other.
+#[derive(Default)]
+struct Seen {
+    keys: Digests,
+    ways: Ways,
+}
+
+/// Some states of one depth.
+struct Part {
+    states: Range<u32>,
+    depth: u32,
+}
+
+/// What all choices of a part lead to, in their order, up to the first thing that must not be.
+#[derive(Default)]
+struct Sight {
+    transitions: u64,
+    beyond: u64,
+    /// From which state by which choice, to what was not seen before.
+    new: Vec<(u32, usize, u128)>,
+    broken: Option<(u32, usize, String)>,
+}
+
+/// So many threads explore.
+pub(super) fn workers() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Explores `model` to the end, or to a limit, or to the first thing that must not be. `tell` hears now and then how far it is.
+pub fn explore<M: Model>(model: &M, limits: Limits, tell: impl FnMut(&Count)) -> (Count, End) {
+    let mut seen = Seen::default();
+    seen.keys.insert(model.key(&model.start()));
+    seen.ways.add(0, 0);
+    let (seen, inherit) = (&RwLock::new(seen), klamm_protocol::probe::inherit());
+    std::thread::scope(|scope| {
+        let hire = |_| {
+            let ((ask, parts), (answer, sights)) = (mpsc::channel(), mpsc::channel());
+            scope.spawn(move || {
+                inherit();
+                let mut walker = Walker::new(model);
+                parts.iter().try_for_each(|part| answer.send(walker.look_at(&part, &seen.read().expect("nobody panics writing")))).ok();
+            });
+            (ask, sights)
+        };
+        let hired: Vec<(mpsc::Sender<Part>, mpsc::Receiver<Sight>)> = (0..workers()).map(hire).collect();
+        let look_at = |parts: &mut dyn Iterator<Item = Part>| {
+            let busy = hired.iter().zip(parts).map(|((ask, _), part)| ask.send(part)).filter(Result::is_ok).count();
+            hired[..busy].iter().map(|(_, sights)| sights.recv().expect("a model does not panic")).collect()
+        };
+        levels(model, limits, seen, look_at, tell)
+    })
+}
+
+/// One depth after the other. `look_at` takes the next few parts, and tells of them in their order: so the same comes out on any number of cores.
+fn levels<M: Model>(
+    model: &M,
+    limits: Limits,
+    seen: &RwLock<Seen>,
+    look_at: impl Fn(&mut dyn Iterator<Item = Part>) -> Vec<Sight>,
+    mut tell: impl FnMut(&Count),
+) -> (Count, End) {
+    let mut count = Count { states: 1, frontier: 1, widest: 1, ..Count::default() };
+    let mut level = 0..1;
+    while !level.is_empty() {
+        let (end, depth) = (level.end, count.depth);
+        let mut parts = level.step_by(AT_ONCE as usize).map(|from| Part { states: from..end.min(from + AT_ONCE), depth }).peekable();
+        while let Some(mut looked_at) = parts.peek().map(|part| part.states.start) {
+            for sight in look_at(&mut parts) {
+                let Seen { keys, ways } = &mut *seen.write().expect("nobody panics writing");
+                sight.new.into_iter().filter(|(_, _, key)| keys.insert(*key)).for_each(|(from, choice, _)| ways.add(from, choice));
+                looked_at = end.min(looked_at + AT_ONCE);
+                (count.transitions, count.beyond) = (count.transitions + sight.transitions, count.beyond + sight.beyond);
+                (count.states, count.frontier) = (u64::from(ways.len()), u64::from(ways.len() - looked_at));
+                if let Some((from, choice, what)) = sight.broken {
+                    count.depth += 1;
+                    return (count, End::Broken { what, steps: steps(model, &[ways.to(from), vec![choice]].concat()) });
+                }
+                if count.states >= limits.states {
+                    return (count, End::Short("states"));
+                }
+            }
+            tell(&count);
+            if resident().is_some_and(|bytes| bytes > limits.bytes) {
+                return (count, End::Short("memory"));
+            }
+        }
+        level = end..seen.read().expect("nobody panics writing").ways.len();
+        count.depth += u32::from(!level.is_empty());
+        count.widest = count.widest.max(level.len() as u64);
+    }
+    (count, End::Whole)
+}
+
+/// A state on a way, with its number and its choices.
+struct Stop<M: Model> {
+    number: u32,
+    state: M::State,
+    choices: Vec<M::Choice>,
+}
+
+/// Goes from one state to the next by the ways that lead to them.
+struct Walker<'a, M: Model> {
+    model: &'a M,
+    /// From the start to where it stands: one for each depth.
+    way: Vec<Stop<M>>,
+}
+
+impl<'a, M: Model> Walker<'a, M> {
+    fn new(model: &'a M) -> Self {
+        let state = model.start();
+        Self { model, way: vec![Stop { number: 0, choices: model.choices(&state), state }] }
+    }
+
+    /// Goes back to where the way to a state leaves its own, and on from there.
+    fn go_to(&mut self, mut number: u32, mut depth: usize, ways: &Ways) -> &Stop<M> {
+        let mut ahead = Vec::new();
+        while self.way.get(depth).is_none_or(|stop| stop.number != number) {
+            let (from, choice) = ways.0[number as usize];
+            ahead.push((number, usize::from(choice)));
+            (number, depth) = (from, depth - 1);
+        }
+        self.way.truncate(depth + 1);
+        for (number, choice) in ahead.into_iter().rev() {
+            let here = &self.way[depth];
+            let Taken::To(state) = self.model.take(&here.state, &here.choices[choice]) else { panic!("a way leads where it led before") };
+            self.way.push(Stop { number, choices: self.model.choices(&state), state });
+            depth += 1;
+        }
+        &self.way[depth]
+    }
+
+    fn look_at(&mut self, part: &Part, seen: &Seen) -> Sight {
+        let (model, mut sight) = (self.model, Sight::default());
+        for number in part.states.clone() {
+            let here = self.go_to(number, part.depth as usize, &seen.ways);
+            for (at, choice) in here.choices.iter().enumerate() {
+                sight.transitions += 1;
+                match model.take(&here.state, choice) {
+                    Taken::Beyond => sight.beyond += 1,
+                    Taken::Broken(what) => return Sight { broken: Some((number, at, what)), ..sight },
+                    Taken::To(state) => {
+                        let key = model.key(&state);
+                        sight.new.extend((!seen.keys.contains(&key)).then_some((number, at, key)));
+                    }
+                }
+            }
+        }
+        sight
+    }
+}
+
+/// A way in words.
+fn steps<M: Model>(model: &M, way: &[usize]) -> Vec<String> {
+    let mut state = model.start();
+    let mut steps = Vec::new();
+    for at in way {
+        let choice = &model.choices(&state)[*at];
+        let told = model.tell(&state, choice);
+        let Taken::To(next) = model.take(&state, choice) else { return [steps, vec![told]].concat() };
+        steps.push(format!("{told}\n{}", model.show(&next)));
+        state = next;
+    }
+    steps
+}
+
+/// The bytes that this process holds, where the system tells.
+fn resident() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
+    text.split_whitespace().nth(1)?.parse::<u64>().ok().map(|pages| pages * 4096)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two counters up to a bound; they must not be 2 and 3.
+    struct Counters {
+        bad: bool,
+    }
+
+    impl Model for Counters {
+        type State = (u32, u32);
+        type Choice = bool;
+
+        fn start(&self) -> (u32, u32) {
+            (0, 0)
+        }
+
+        fn choices(&self, _: &(u32, u32)) -> Vec<bool> {
+            vec![false, true]
+        }
+
+        fn take(&self, (a, b): &(u32, u32), choice: &bool) -> Taken<(u32, u32)> {
+            match if *choice { (a + 1, *b) } else { (*a, b + 1) } {
+                (2, 3) if self.bad => Taken::Broken("2 and 3".to_owned()),
+                (a, b) if a > 3 || b > 3 => Taken::Beyond,
+                state => Taken::To(state),
+            }
+        }
+
+        fn key(&self, (a, b): &(u32, u32)) -> u128 {
+            u128::from(a * 16 + b)
+        }
+
+        fn tell(&self, _: &(u32, u32), choice: &bool) -> String {
+            if *choice { "a".to_owned() } else { "b".to_owned() }
+        }
+
+        fn show(&self, (a, b): &(u32, u32)) -> String {
+            format!("{a} {b}")
+        }
+    }
+
+    const NO_LIMIT: Limits = Limits { states: u64::MAX, bytes: u64::MAX };
+
+    #[test]
+    fn each_state_is_looked_at_once() {
+        let (count, end) = explore(&Counters { bad: false }, NO_LIMIT, |_| {});
+        assert_eq!(end, End::Whole);
+        assert_eq!(count, Count { states: 16, transitions: 32, beyond: 8, depth: 6, frontier: 0, widest: 4 });
+    }
+
+    #[test]
+    fn the_shortest_way_is_told() {
+        let (_, end) = explore(&Counters { bad: true }, NO_LIMIT, |_| {});
+        let End::Broken { what, steps } = end else { panic!("it is found") };
+        assert_eq!((what.as_str(), steps.len()), ("2 and 3", 5));
+    }
+
+    /// Each number leads to two others: the widest depths have more states than all threads take at once.
+    struct Tree;
+
+    impl Model for Tree {
+        type State = u32;
+        type Choice = u32;
+
+        fn start(&self) -> u32 {
+            1
+        }
+
+        fn choices(&self, _: &u32) -> Vec<u32> {
+            vec![0, 1]
+        }
+
+        fn take(&self, state: &u32, choice: &u32) -> Taken<u32> {
+            Some(2 * state + choice).filter(|next| *next < 100_000).map_or(Taken::Beyond, Taken::To)
+        }
+
+        fn key(&self, state: &u32) -> u128 {
+            crate::canon::digest(state)
+        }
+
+        fn tell(&self, _: &u32, choice: &u32) -> String {
+            choice.to_string()
+        }
+
+        fn show(&self, state: &u32) -> String {
+            state.to_string()
+        }
+    }
+
+    #[test]
+    fn states_are_found_again_by_their_ways_whoever_looks_at_them() {
+        let (count, end) = explore(&Tree, NO_LIMIT, |_| {});
+        assert_eq!(end, End::Whole);
+        assert_eq!(count, Count { states: 99_999, transitions: 199_998, beyond: 100_000, depth: 16, frontier: 0, widest: 34_464 });
+    }
+
+    #[test]
+    fn a_limit_ends_it() {
+        let (count, end) = explore(&Counters { bad: false }, Limits { states: 5, ..NO_LIMIT }, |_| {});
+        assert_eq!(end, End::Short("states"));
+        assert!(count.frontier > 0);
+    }
+}

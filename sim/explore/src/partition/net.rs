@@ -1,0 +1,83 @@
+//! What is on its way between brokers, and to the controller and back. It arrives in any order.
+
+use super::node::Node;
+use crate::canon::{self, Digest};
+use crate::show;
+use klamm_protocol::id::CallId;
+use klamm_protocol::{Request, Response};
+use std::hash::Hash as _;
+use std::rc::Rc;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Body {
+    Ask { version: i16, body: Request },
+    Answer(Response),
+}
+
+/// One message; the controller is the node behind the last.
+#[derive(Clone, Debug)]
+pub(super) struct Message {
+    pub(super) from: usize,
+    pub(super) to: usize,
+    /// The call, and the life of its node in which it was made; `None`: nobody waits for it any more.
+    pub(super) call: Option<(u64, CallId)>,
+    pub(super) body: Body,
+    digest: u128,
+}
+
+impl Message {
+    pub(super) fn new(from: usize, to: usize, call: Option<(u64, CallId)>, body: Body) -> Self {
+        let digest = canon::digest(&(from, to, &body));
+        Self { from, to, call, body, digest }
+    }
+
+    /// The node whose call this is of.
+    pub(super) fn caller(&self) -> usize {
+        match self.body {
+            Body::Ask { .. } => self.from,
+            Body::Answer(_) => self.to,
+        }
+    }
+
+    /// What matters of it.
+    pub(super) fn key(&self, nodes: &[Rc<Node>]) -> u128 {
+        let mut digest = Digest::default();
+        digest.wide(self.digest);
+        let node = &nodes[self.caller()];
+        self.call.filter(|(life, _)| *life == node.life).and_then(|(_, call)| node.rank(call)).hash(&mut digest);
+        digest.end()
+    }
+
+    /// In words.
+    pub(super) fn tell(&self) -> String {
+        let what = match &self.body {
+            Body::Ask { body: Request::Fetch(fetch), .. } => {
+                let of = fetch.topics.iter().flat_map(|topic| &topic.partitions).next();
+                let of = of.map(|it| {
+                    format!(
+                        "from offset {}, leader epoch {}, last fetched epoch {}",
+                        it.fetch_offset, it.current_leader_epoch, it.last_fetched_epoch
+                    )
+                });
+                format!("Fetch {}", of.unwrap_or_default())
+            }
+            Body::Ask { body: Request::AlterPartition(ask), .. } => {
+                let isr = ask.topics.iter().flat_map(|topic| &topic.partitions).flat_map(|it| &it.new_isr_with_epochs);
+                format!("AlterPartition, new ISR {}", show::list(isr.map(|member| member.broker_id)))
+            }
+            Body::Ask { body, .. } => body.api().name().to_owned(),
+            Body::Answer(Response::Fetch(fetch)) => {
+                let of = fetch.responses.iter().flat_map(|topic| &topic.partitions).next();
+                let of = of.map(|it| {
+                    let bytes = it.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
+                    let diverging =
+                        (it.diverging_epoch.epoch.0 >= 0).then(|| format!(", diverging epoch ends at {}", it.diverging_epoch.end_offset));
+                    format!("{}, {bytes} bytes, high watermark {}{}", it.error_code, it.high_watermark, diverging.unwrap_or_default())
+                });
+                format!("Fetch response: {}", of.unwrap_or_default())
+            }
+            Body::Answer(body) => format!("{} response", body.api().name()),
+        };
+        format!("{} -> {}: {what}", self.from + 1, self.to + 1)
+    }
+}
